@@ -35,6 +35,19 @@ OUTSIDE_ALLOWED: dict[str, set[str]] = {
     "base/processes.py": {"time"},
     "_core/net/event_loop.pyx": {"select"},
 }
+# The folders of _core. Each imports only from the rows after its own, and from base.
+CORE_ORDER = (
+    ("gateway", "consensus", "loadgen"),
+    ("watch", "client"),
+    ("http2",),
+    ("admission", "state"),
+    ("auth", "etcd_files"),
+    ("lease",),
+    ("mvcc",),
+    ("storage", "log", "raft", "net", "codec"),
+    ("bytes",),
+    ("shared",),
+)
 CYTHON = ("kvnode", "tests/ext")
 CYTHON_LINT = tomllib.loads((ROOT / "pyproject.toml").read_text())["tool"]["cython-lint"]
 IMPORT = re.compile(
@@ -110,12 +123,21 @@ def check_layers() -> list[str]:
 
 
 def check_core() -> list[str]:
-    """Checks that _core imports only itself and base. import-linter reads no Cython or stubs."""
-    return [
-        f"{path.relative_to(ROOT)}: _core must not import {name}"
-        for path in sources() if path.is_relative_to(ROOT / "kvnode/_core")
-        for name in imported_names(path) if re.match(r"kvnode\b(?!\.(_core|base)\b)", name)
-    ]
+    """Checks the imports of _core against CORE_ORDER. import-linter reads no Cython or stubs."""
+    core, out = ROOT / "kvnode/_core", []
+    rows = {folder: row for row, folders in enumerate(CORE_ORDER) for folder in folders}
+    for path in sources():
+        if not path.is_relative_to(core) or path.parent == core:
+            continue
+        place, folder = path.relative_to(ROOT), path.relative_to(core).parts[0]
+        if folder not in rows:
+            out.append(f"{place}: add {folder} to CORE_ORDER in tools/checks.py")
+            continue
+        below = [f"_core.{other}" for other in rows if rows[other] > rows[folder]]
+        allowed = tuple(f"kvnode.{package}." for package in ("base", f"_core.{folder}", *below))
+        out += [f"{place}: _core/{folder} must not import {name}" for name in imported_names(path)
+                if name.partition(".")[0] == "kvnode" and not f"{name}.".startswith(allowed)]
+    return out
 
 
 def check_lock() -> list[str]:

@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from kvnode._core.gateway.watch_calls import Watches
+from kvnode._core.gateway.watch_calls import WatchCalls
 from kvnode._core.mvcc import key_index
 from kvnode._core.mvcc.ranges import RangeReader
 from kvnode._core.watch.watch_hub import WatchHub
@@ -27,7 +27,7 @@ class Bench:
         self.revision = 1
         self.calls = LocalCalls(1 << 40, discard=True)
         self.hub = WatchHub(self.calls, seed=SEED)
-        self.watches = Watches(self.hub, inbox_max=1 << 30)
+        self.watches = WatchCalls(self.hub, inbox_max=1 << 30)
         self.reader = RangeReader(self.store)
 
     def put(self, keys: list[bytes], size: int = 64) -> None:

@@ -1,0 +1,5 @@
+"""kvnode's Cython code, and the value types that it needs.
+
+A folder imports only from `base`, and from the folders below it in CORE_ORDER (tools/checks.py).
+Each folder's `__init__.py` says what it holds, and names its counterpart in plain Python.
+"""

@@ -16,7 +16,7 @@ from typing import Any
 
 from google.protobuf.message import DecodeError, Message
 
-from kvnode._core.http2.python_calls import PyCall, PyStreams
+from kvnode._core.http2.python_calls import PythonCall, PythonStreams
 from kvnode._core.shared import connection_errors
 from kvnode.api.errors import Refused, refusal
 from kvnode.api.node import Node
@@ -53,7 +53,7 @@ class Reply:
     open = True
     """False once the call has finished or its client has disconnected."""
 
-    def __init__(self, call: PyCall) -> None:
+    def __init__(self, call: PythonCall) -> None:
         self.call = call
         self.on_disconnect: Callable[[], object] = lambda: None
         call.on_gone = self._disconnected
@@ -146,11 +146,11 @@ def linearizable(handler: Handler) -> Handler:
     return after_barrier
 
 
-def serve(router: PyStreams, path: str, handler: Handler) -> None:
+def serve(router: PythonStreams, path: str, handler: Handler) -> None:
     """Register `handler(request, reply)`, which is called for each message of a client."""
     rpc = RPCS[path]
 
-    def on_call(call: PyCall) -> None:
+    def on_call(call: PythonCall) -> None:
         reply = Reply(call)
 
         def on_message(data: bytes) -> None:

@@ -7,7 +7,7 @@ prometheus_client is not used: it renames counters that don't end in `_total`, a
 takes 20 ms and 3 MiB.
 
 Invariants:
-  1. Counters never decrease while the node runs, except for grpc_* when a gateway restarts.
+  1. Counters never decrease while the node runs.
   2. Rendering changes nothing and sends no request to another process.
 """
 
@@ -20,15 +20,17 @@ from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from itertools import accumulate
-from typing import Any
 
 from kvnode._core.shared import metrics
-from kvnode._core.shared.meters import CONSENSUS, Histogram, Meter, Metric, Region
+from kvnode._core.shared.meters import CONSENSUS, GATEWAY, Histogram, Meter, Metric, Region
 from kvnode.api.node import Facts
+from kvnode.api.service import RPCS
 from kvnode.base.processes import Use
 from kvnode.base.versions import ETCD_CLUSTER_VERSION, ETCD_VERSION
 
-GRPC_BOUNDS = (0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0)
+RPC_METERS = (metrics.RPCS_STARTED, metrics.MESSAGES_RECEIVED, metrics.MESSAGES_SENT,
+              metrics.RPCS_HANDLED, metrics.RPC_TIME)
+"""`_grpc` labels their series, and reports the counters even while they are 0."""
 ALARMS = {1: "NOSPACE", 2: "CORRUPT"}
 PROBE_FAILED, PROBE_SUCCEEDED = 1, 2
 """What a gateway stores in LAST_PROBE. 0 means that it has not run the check."""
@@ -42,8 +44,6 @@ class Readings:
     facts: Facts
     regions: Sequence[Region]
     """The regions of all processes, by number."""
-    calls: Sequence[Mapping[str, Mapping[str, Any]]]
-    """Each gateway's RPC counters by path, from `Http2.counters`."""
     use: Use
     keys: int
     pending: int
@@ -172,42 +172,42 @@ def _processes(page: Page, use: Use) -> None:
     add(metrics.IP_SENT_BYTES, use.sent_bytes)
 
 
-def _grpc(page: Page, readings: Readings) -> None:
+def _grpc(page: Page, gateways: Sequence[Region]) -> None:
+    def read(meter: Meter, series: int) -> list[int]:
+        return _column_sums(region.read(meter, series) for region in gateways)
+
     add = page.add
     started: Counter[str] = Counter()
-    for path in sorted({path for calls in readings.calls for path in calls}):
-        rows = [calls[path] for calls in readings.calls if path in calls]
-        service, _, method = path[1:].partition("/")
-        kind = rows[0]["type"]
-        labels = {"grpc_type": kind, "grpc_service": service, "grpc_method": method}
-        add(metrics.RPCS_STARTED, sum(row["started"] for row in rows), **labels)
-        add(metrics.MESSAGES_RECEIVED, sum(row["received"] for row in rows), **labels)
-        add(metrics.MESSAGES_SENT, sum(row["sent"] for row in rows), **labels)
-        for code in rows[0]["handled"]:
-            count = sum(row["handled"][code] for row in rows)
-            add(metrics.RPCS_HANDLED, count, **labels, grpc_code=code)
-        if any(counts := _column_sums(row["seconds"] for row in rows)):
-            seconds = sum(row["seconds_sum"] for row in rows)
-            page.add_histogram(metrics.RPC_TIME, GRPC_BOUNDS, counts, seconds, **labels)
-        if service.startswith(("etcdserverpb.", "v3")):
-            started["unary" if kind == "unary" else "stream"] += sum(row["started"] for row in rows)
+    for path, rpc in sorted(RPCS.items()):
+        series = metrics.RPC_SERIES[path]
+        kind = ("unary", "server_stream", "client_stream", "bidi_stream")[
+            rpc.server_streams + 2 * rpc.client_streams]
+        labels = {"grpc_type": kind, "grpc_service": rpc.service, "grpc_method": rpc.name}
+        for meter in (metrics.RPCS_STARTED, metrics.MESSAGES_RECEIVED, metrics.MESSAGES_SENT):
+            add(meter, read(meter, series)[0], **labels)
+        for at, code in enumerate(metrics.GRPC_CODE_NAMES, series * len(metrics.GRPC_CODE_NAMES)):
+            add(metrics.RPCS_HANDLED, read(metrics.RPCS_HANDLED, at)[0], **labels, grpc_code=code)
+        times = metrics.RPC_TIME
+        *counts, total = read(times, series)
+        if any(counts):
+            page.add_histogram(times, times.bounds, counts, total / times.unit, **labels)
+        if rpc.service.startswith(("etcdserverpb.", "v3")):
+            calls = read(metrics.RPCS_STARTED, series)[0]
+            started["unary" if kind == "unary" else "stream"] += calls
     for kind, count in started.items():
         if count:
             add(metrics.CLIENT_REQUESTS, count, type=kind, client_api_version="unknown")
-    rows = [row for calls in readings.calls for row in calls.values()]
-    add(metrics.GRPC_RECEIVED_BYTES, sum(row["received_bytes"] for row in rows))
-    add(metrics.GRPC_SENT_BYTES, sum(row["sent_bytes"] for row in rows))
 
 
 def render(readings: Readings) -> bytes:
     """Return the body of /metrics."""
     page = Page()
     for metric in metrics.TABLE:
-        if isinstance(metric, Meter):
+        if isinstance(metric, Meter) and metric not in RPC_METERS:
             _counted(page, metric, readings)
     _member(page, readings)
     _processes(page, readings.use)
-    _grpc(page, readings)
+    _grpc(page, readings.regions[GATEWAY:])
     return "".join(line for lines in page.lines.values() for line in lines).encode()
 
 

@@ -1,7 +1,8 @@
 """A node's configuration.
 
 Each field of `Config` declares one option. Its flag has the same name, with dashes for underscores.
-`config_loading` collects the values, and `foreign` lists the etcd flags that are not options here.
+`config_loading` collects the values, and `etcd_flags` lists the etcd flags that are not options
+here.
 
 Invariants:
   1. A Config from `complete` is validated and has its derived defaults (data directory, initial

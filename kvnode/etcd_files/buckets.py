@@ -30,7 +30,7 @@ from dataclasses import dataclass
 
 from google.protobuf.message import DecodeError
 
-from kvnode._core.etcd_files.bolt_reader import BoltFile
+from kvnode._core.etcd_files.bolt_reader import BoltReader
 from kvnode._core.etcd_files.importer import Importer
 from kvnode._core.storage.lmdb_store import LmdbStore
 from kvnode._core.storage.store_txn import TREE_AUTH, TREE_META, ReadTxn, WriteTxn
@@ -144,7 +144,7 @@ class Heads:
     """The storage version. It is empty for etcd 3.5, which stores none."""
 
 
-def read_heads(file: BoltFile) -> Heads:
+def read_heads(file: BoltReader) -> Heads:
     """Reads the meta bucket. Errors: CorruptionError, or CallerError if a newer etcd wrote it."""
     meta = file.entries(b"meta")
     if b"key" not in file.buckets or not meta:
@@ -184,7 +184,7 @@ def decode_member(data: bytes) -> Member:
                   bool(row.get("isLearner")))
 
 
-def read_members(file: BoltFile) -> MemberTable:
+def read_members(file: BoltReader) -> MemberTable:
     """Reads the current and the removed members. Errors: CorruptionError."""
     members = [decode_member(value) for value in file.entries(b"members").values()]
     keys = file.entries(b"members_removed")
@@ -194,7 +194,7 @@ def read_members(file: BoltFile) -> MemberTable:
     return MemberTable.of(members)._replace(removed=removed)
 
 
-def fill_store(store: LmdbStore, file: BoltFile, bump: int = 0, upto: int = 0) -> None:
+def fill_store(store: LmdbStore, file: BoltReader, bump: int = 0, upto: int = 0) -> None:
     """Imports a file's state into an empty store, except for the cluster id and the members.
 
     A nonzero `bump` raises the revision by that much and compacts up to it. A nonzero `upto` rolls
@@ -227,7 +227,7 @@ def fill_store(store: LmdbStore, file: BoltFile, bump: int = 0, upto: int = 0) -
         txn.commit()
 
 
-def _alarms(file: BoltFile) -> bytes:
+def _alarms(file: BoltReader) -> bytes:
     try:
         found = [rpcpb.AlarmMember.FromString(key) for key in file.entries(b"alarm")]
     except DecodeError:
@@ -253,7 +253,7 @@ def check_record(kind: type[authpb.User | authpb.Role], name: bytes, record: byt
         raise CallerError(f"a name in a {noun} has {longest} bytes; the limit is {NAME_BYTES_MAX}")
 
 
-def _fill_users(txn: WriteTxn, file: BoltFile) -> int:
+def _fill_users(txn: WriteTxn, file: BoltReader) -> int:
     """Imports users and roles. Returns the epoch: auth revision << 1 | authentication enabled."""
     auth, users = file.entries(b"auth"), file.entries(b"authUsers")
     numbers = file.entries(b"kvnode_users")

@@ -29,7 +29,7 @@ from typing import Any
 
 from kvnode._core.auth.records import fields
 from kvnode._core.bytes.crc32c import crc32c
-from kvnode._core.etcd_files.bolt_reader import BoltFile
+from kvnode._core.etcd_files.bolt_reader import BoltReader
 from kvnode.base.errors import CallerError, CorruptionError
 from kvnode.etcd_files.buckets import decode_member, read_members
 from kvnode.etcd_files.wal import Entry, read_log, split
@@ -116,7 +116,7 @@ def _member_of(number: int, *attributes: str | bytes) -> Member:
     return decode_member(json.dumps(merged | {"id": number}).encode())
 
 
-def from_database(file: BoltFile) -> Members:
+def from_database(file: BoltReader) -> Members:
     """Returns the members as of the database's last entry. Errors: CorruptionError."""
     table = read_members(file)
     members = Members(dict(table.members), set(table.removed))

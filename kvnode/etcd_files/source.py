@@ -11,7 +11,7 @@ import hashlib
 import os
 from pathlib import Path
 
-from kvnode._core.etcd_files.bolt_reader import BoltFile
+from kvnode._core.etcd_files.bolt_reader import BoltReader
 from kvnode._core.etcd_files.summary import summarize
 from kvnode.base.errors import CallerError, CorruptionError
 from kvnode.base.limits import MIB
@@ -36,7 +36,7 @@ class Source:
         try:
             if not size:
                 raise CorruptionError("the file is empty", str(path))
-            self.file = BoltFile(self._fd, self.bytes, path)
+            self.file = BoltReader(self._fd, self.bytes, path)
         except BaseException:
             self.close()
             raise

@@ -1,7 +1,7 @@
 """The sockets between members: one ROUTER for receiving, and two DEALERs per peer for sending.
 
-`PeerNet` sends frames (net/peer_frames) by member id and checks the sender of each received frame.
-A peer's `urgent` connection carries heartbeats, votes, read rounds and responses. Its `bulk`
+`PeerSockets` sends frames (net/peer_frames) by member id and checks the sender of each received
+frame. A peer's `urgent` connection carries heartbeats, votes, read rounds and responses. Its `bulk`
 connection carries entries, proposals and snapshots, so a large entry never delays a heartbeat.
 
 Invariants:
@@ -73,7 +73,7 @@ _MORE = int(zmq.NOBLOCK | zmq.SNDMORE)
 _EVENT = struct.Struct("=H")
 
 
-class _PeerSockets:
+class _Peer:
     """The connections to one peer."""
 
     def __init__(self, context: zmq.Context[zmq.Socket[bytes]], member: int, urls: tuple[str, ...],
@@ -209,7 +209,7 @@ def _set_common(sock: zmq.Socket[bytes]) -> None:
     sock.setsockopt(zmq.IPV6, 1)
 
 
-class PeerNet(PeerLinks):
+class PeerSockets(PeerLinks):
     """One member's peer port. With `cluster` 0, it accepts frames from any cluster."""
 
     def __init__(
@@ -221,7 +221,7 @@ class PeerNet(PeerLinks):
         self.member = member
         self.incarnation = incarnation
         self._context: zmq.Context[zmq.Socket[bytes]] = zmq.Context.instance()
-        self._peers: dict[int, _PeerSockets] = {}
+        self._peers: dict[int, _Peer] = {}
         self._urls: Mapping[int, Sequence[str]] = {}        # from the member table
         self._newcomers: dict[int, Sequence[str]] = {}      # from their own PINGs
         self._missed_pings: dict[int, int] = {}             # of the newcomers
@@ -265,14 +265,14 @@ class PeerNet(PeerLinks):
         meters.set_peers(wanted)
         for member, peer_urls in wanted.items():
             if member not in self._peers:
-                peer = _PeerSockets(self._context, member, peer_urls, self._endpoints,
+                peer = _Peer(self._context, member, peer_urls, self._endpoints,
                                     self._library)
                 self._peers[member] = peer
                 self.add_peer(member, peer.urgent, peer.bulk, peer.monitor)
                 self._start_lookups(peer)
         self._endpoints.keep(url for urls in wanted.values() for url in urls)
 
-    def _start_lookups(self, peer: _PeerSockets) -> None:
+    def _start_lookups(self, peer: _Peer) -> None:
         for host in peer.named.values():
             self._resolver.start(host)
 

@@ -374,7 +374,7 @@ def parse_batch(bytes data not None):
         out.append({"flags": g.flags, "user": g.user, "session": g.session,
                     "sequence": g.sequence, "lowest": g.lowest, "member": g.member,
                     "incarnation": g.incarnation, "slot": g.slot,
-                    "auth_revision": g.auth_revision, "stored_max": g.stored_max,
+                    "stored_max": g.stored_max,
                     "requests": requests})
     return out
 

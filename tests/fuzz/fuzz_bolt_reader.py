@@ -11,18 +11,18 @@ import os
 import sys
 from collections.abc import Iterator
 
-from kvnode._core.etcd_files.bolt_reader import BoltFile
+from kvnode._core.etcd_files.bolt_reader import BoltReader
 from kvnode.base.errors import CorruptionError
 from kvnode.base.system_calls import memfd_create
 
 
 @contextlib.contextmanager
-def opened(data: bytes) -> Iterator[BoltFile]:
-    """Opens `data` as a BoltFile."""
+def opened(data: bytes) -> Iterator[BoltReader]:
+    """Opens `data` as a BoltReader."""
     fd = memfd_create("database")
     try:
         os.write(fd, data)
-        yield BoltFile(fd, len(data))
+        yield BoltReader(fd, len(data))
     finally:
         os.close(fd)
 

@@ -20,19 +20,21 @@ from kvnode.base.versions import FORMAT
 from kvnode.net import peer_sockets
 from kvnode.net.members import Member, encode_members
 from kvnode.net.peer_frames import Chunk, ChunkAck, ChunkState, PeerFrame, Ping
-from kvnode.net.peer_sockets import PART_BYTES, PeerNet
+from kvnode.net.peer_sockets import PART_BYTES, PeerSockets
 from kvnode.net.resolver import Answer
 from tests.support.linear import wait_until
 from tests.support.peer_frames import CLUSTER, SECONDS_MAX, send, wait
 from tests.support.process import free_ports
 from tests.support.slow_link import SlowLink
 
+Pair = tuple[PeerSockets, PeerSockets, dict[int, list[str]]]
+
 
 @pytest.fixture
-def pair() -> Iterator[tuple[PeerNet, PeerNet, dict[int, list[str]]]]:
+def pair() -> Iterator[Pair]:
     ports = free_ports(2)
     urls = {1: [f"http://127.0.0.1:{ports[0]}"], 2: [f"http://127.0.0.1:{ports[1]}"]}
-    nets = [PeerNet(CLUSTER, member, 10 + member, urls[member]) for member in (1, 2)]
+    nets = [PeerSockets(CLUSTER, member, 10 + member, urls[member]) for member in (1, 2)]
     for net in nets:
         net.set_members(urls)
     yield nets[0], nets[1], urls
@@ -41,7 +43,7 @@ def pair() -> Iterator[tuple[PeerNet, PeerNet, dict[int, list[str]]]]:
 
 
 def test_non_member_requests_do_not_fill_the_header_cache(
-    pair: tuple[PeerNet, PeerNet, dict[int, list[str]]], monkeypatch: pytest.MonkeyPatch
+    pair: Pair, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A member's header is cached even after many CLUSTER_REQUEST requests from non-members."""
     monkeypatch.setattr(peer_sockets, "ACCEPTED_MAX", 4)
@@ -58,7 +60,7 @@ def test_non_member_requests_do_not_fill_the_header_cache(
 
 
 def test_a_refusal_with_braces_is_logged_unchanged(
-    pair: tuple[PeerNet, PeerNet, object], caplog: pytest.LogCaptureFixture
+    pair: Pair, caplog: pytest.LogCaptureFixture
 ) -> None:
     one, two, _ = pair
     send(two, 1, b"before")
@@ -68,7 +70,7 @@ def test_a_refusal_with_braces_is_logged_unchanged(
     assert "{1} %s {" in caplog.text
 
 
-def test_frames_arrive_with_their_sender(pair: tuple[PeerNet, PeerNet, object]) -> None:
+def test_frames_arrive_with_their_sender(pair: Pair) -> None:
     one, two, _ = pair
     send(one, 2, b"bulk" * 100_000)
     send(one, 2, b"urgent", urgent=True)
@@ -80,7 +82,7 @@ def test_frames_arrive_with_their_sender(pair: tuple[PeerNet, PeerNet, object]) 
 
 
 @pytest.mark.parametrize("size", [PART_BYTES - 1, PART_BYTES, PART_BYTES + 1, 3 * PART_BYTES])
-def test_a_payload_in_parts_arrives_whole(pair: tuple[PeerNet, PeerNet, object], size: int) -> None:
+def test_a_payload_in_parts_arrives_whole(pair: Pair, size: int) -> None:
     payload = random.Random(size).randbytes(size)
     send(pair[0], 2, payload)
     assert wait(pair[1])[0].payload == payload
@@ -93,8 +95,8 @@ def test_a_frame_may_take_longer_than_the_timer_for_dead_peers(
     monkeypatch.setattr(peer_sockets, "DEAD_MS", 1000)
     (port,) = free_ports(1)
     with (
-        closing(PeerNet(CLUSTER, 1, 11, ())) as one,
-        closing(PeerNet(CLUSTER, 2, 12, [f"http://127.0.0.1:{port}"])) as two,
+        closing(PeerSockets(CLUSTER, 1, 11, ())) as one,
+        closing(PeerSockets(CLUSTER, 2, 12, [f"http://127.0.0.1:{port}"])) as two,
         SlowLink(port, 4_000_000) as link,
     ):
         one.set_members({2: [f"http://{link.address}"]})
@@ -111,8 +113,8 @@ def test_a_name_is_looked_up_until_one_of_its_addresses_responds(
         peer_sockets, "addresses_of", lambda _: answers.pop() if answers[1:] else answers[0])
     (port,) = free_ports(1)
     with (
-        closing(PeerNet(CLUSTER, 1, 11, ())) as one,
-        closing(PeerNet(CLUSTER, 2, 12, [f"http://127.0.0.1:{port}"])),
+        closing(PeerSockets(CLUSTER, 1, 11, ())) as one,
+        closing(PeerSockets(CLUSTER, 2, 12, [f"http://127.0.0.1:{port}"])),
     ):
         one.set_members({2: [f"http://two.test:{port}"]})
         end = time.monotonic() + SECONDS_MAX
@@ -124,7 +126,7 @@ def test_a_name_is_looked_up_until_one_of_its_addresses_responds(
 
 
 def test_newcomers_that_stop_pinging_give_up_their_slots(
-    pair: tuple[PeerNet, PeerNet, dict[int, list[str]]], monkeypatch: pytest.MonkeyPatch
+    pair: Pair, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(peer_sockets, "MEMBERS_MAX", 4)
     one, two, urls = pair
@@ -132,7 +134,7 @@ def test_newcomers_that_stop_pinging_give_up_their_slots(
 
     def ping_from(member: int, url: str) -> None:
         ping = Ping(0, encode_members([Member(member, "", (url,))])).encode()
-        with closing(PeerNet(CLUSTER, member, 1, ())) as sender:
+        with closing(PeerSockets(CLUSTER, member, 1, ())) as sender:
             sender.set_members({1: urls[1]})
             send(sender, 1, ping, urgent=True)
             one.on_ping(*wait(one))
@@ -157,9 +159,9 @@ def test_every_established_connection_is_reported() -> None:
     """This includes connections that the peer accepts immediately."""
     (port,) = free_ports(1)
     urls = {1: [f"http://127.0.0.1:{port}"]}
-    one = PeerNet(CLUSTER, 1, 11, urls[1])
+    one = PeerSockets(CLUSTER, 1, 11, urls[1])
     for _ in range(20):
-        two = PeerNet(CLUSTER, 2, 12, ())
+        two = PeerSockets(CLUSTER, 2, 12, ())
         two.set_members(urls)
         end = time.monotonic() + SECONDS_MAX
         while two.reached() != [1]:
@@ -170,7 +172,7 @@ def test_every_established_connection_is_reported() -> None:
     one.close()
 
 
-def test_frames_to_a_disconnected_peer_are_dropped(pair: tuple[PeerNet, PeerNet, object]) -> None:
+def test_frames_to_a_disconnected_peer_are_dropped(pair: Pair) -> None:
     one, two, _ = pair
     send(one, 2, b"x")
     wait(two)
@@ -190,7 +192,7 @@ def test_queues_are_bounded() -> None:
     listener.setsockopt(zmq.RCVHWM, 1)
     port = listener.bind_to_random_port("tcp://127.0.0.1")
     [own] = free_ports(1)
-    net = PeerNet(CLUSTER, 1, 1, [f"http://127.0.0.1:{own}"])
+    net = PeerSockets(CLUSTER, 1, 1, [f"http://127.0.0.1:{own}"])
     net.set_members({2: [f"http://127.0.0.1:{port}"]})
     send(net, 2, b"first")
     before = net.dropped
@@ -208,12 +210,12 @@ def test_queues_are_bounded() -> None:
     (CLUSTER, 3, "a frame for member 3 came to member 2"),
 ])
 def test_wrong_peer_is_rejected_and_logged(
-    pair: tuple[PeerNet, PeerNet, dict[int, list[str]]], cluster: int, meant: int, words: str,
+    pair: Pair, cluster: int, meant: int, words: str,
     caplog: pytest.LogCaptureFixture,
 ) -> None:
     _, two, urls = pair
     [port] = free_ports(1)
-    wrong = PeerNet(cluster, 9, 1, [f"http://127.0.0.1:{port}"])
+    wrong = PeerSockets(cluster, 9, 1, [f"http://127.0.0.1:{port}"])
     wrong.set_members({meant: urls[2]})
     with caplog.at_level(logging.WARNING):
         for _ in range(3):
@@ -228,7 +230,7 @@ def test_wrong_peer_is_rejected_and_logged(
     wrong.close()
 
 
-def test_malformed_frames_are_dropped(pair: tuple[PeerNet, PeerNet, dict[int, list[str]]]) -> None:
+def test_malformed_frames_are_dropped(pair: Pair) -> None:
     one, two, urls = pair
     sock: zmq.Socket[bytes] = zmq.Context.instance().socket(zmq.DEALER)
     sock.connect(urls[2][0].replace("http", "tcp"))
@@ -242,17 +244,17 @@ def test_malformed_frames_are_dropped(pair: tuple[PeerNet, PeerNet, dict[int, li
     del one
 
 
-def test_a_busy_port_is_an_error(pair: tuple[PeerNet, PeerNet, dict[int, list[str]]]) -> None:
+def test_a_busy_port_is_an_error(pair: Pair) -> None:
     with pytest.raises(ConfigError, match="can't listen on"):
-        PeerNet(CLUSTER, 3, 1, pair[2][1])
+        PeerSockets(CLUSTER, 3, 1, pair[2][1])
 
 
 def test_non_member_can_request_cluster_information(
-    pair: tuple[PeerNet, PeerNet, dict[int, list[str]]],
+    pair: Pair,
 ) -> None:
     _, two, urls = pair
     [port] = free_ports(1)
-    joiner = PeerNet(0, 0, 5, [f"http://127.0.0.1:{port}"])
+    joiner = PeerSockets(0, 0, 5, [f"http://127.0.0.1:{port}"])
     joiner.set_members({2: urls[2]})
     end = time.monotonic() + SECONDS_MAX
     while not joiner.send(2, PeerFrame.CLUSTER_REQUEST, b""):
@@ -283,7 +285,7 @@ def test_layouts() -> None:
 
 
 def test_exited_peer_is_reported_as_gone_once(
-    pair: tuple[PeerNet, PeerNet, dict[int, list[str]]],
+    pair: Pair,
 ) -> None:
     """A peer counts as gone when its port refuses connections."""
     one, two, urls = pair
@@ -299,7 +301,7 @@ def test_exited_peer_is_reported_as_gone_once(
     assert one.gone == {2}
     one.gone.clear()
     # Further refused connections are not reported, and the restarted peer is reachable.
-    back = PeerNet(CLUSTER, 2, 13, urls[2])
+    back = PeerSockets(CLUSTER, 2, 13, urls[2])
     back.set_members(urls)
     send(one, 2, b"y", urgent=True)
     assert wait(back)[0].payload == b"y"
@@ -310,7 +312,7 @@ def test_exited_peer_is_reported_as_gone_once(
 def test_broken_connection_to_a_listening_peer_is_not_reported_as_gone() -> None:
     listener = socket.create_server(("127.0.0.1", 0))
     [own] = free_ports(1)
-    net = PeerNet(CLUSTER, 1, 1, [f"http://127.0.0.1:{own}"])
+    net = PeerSockets(CLUSTER, 1, 1, [f"http://127.0.0.1:{own}"])
     net.set_members({2: [f"http://127.0.0.1:{listener.getsockname()[1]}"]})
     listener.settimeout(SECONDS_MAX)
     for _ in range(6):
@@ -322,7 +324,7 @@ def test_broken_connection_to_a_listening_peer_is_not_reported_as_gone() -> None
 
 
 def test_a_member_that_lags_finds_one_that_has_moved(
-    pair: tuple[PeerNet, PeerNet, dict[int, list[str]]],
+    pair: Pair,
 ) -> None:
     one, two, urls = pair
     one.set_members({1: urls[1], 2: ["http://127.0.0.1:1"]})
@@ -338,7 +340,7 @@ def test_a_member_that_lags_finds_one_that_has_moved(
 
 
 def test_a_member_stays_reached_while_one_of_its_urls_works(
-    pair: tuple[PeerNet, PeerNet, dict[int, list[str]]],
+    pair: Pair,
 ) -> None:
     """Raft talks only to members that are reached (server/consensus/starts)."""
     one, _, urls = pair

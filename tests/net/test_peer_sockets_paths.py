@@ -20,7 +20,7 @@ from kvnode.base.errors import ConfigError
 from kvnode.base.versions import FORMAT
 from kvnode.net import peer_sockets
 from kvnode.net.peer_frames import PeerFrame
-from kvnode.net.peer_sockets import BULK_BYTES, PeerNet
+from kvnode.net.peer_sockets import BULK_BYTES, PeerSockets
 from tests.support.peer_frames import CLUSTER, SECONDS_MAX, send, wait
 from tests.support.process import free_ports, memory
 
@@ -74,10 +74,10 @@ class StallingProxy:
 
 
 @pytest.fixture
-def proxied() -> Iterator[tuple[PeerNet, PeerNet, StallingProxy]]:
+def proxied() -> Iterator[tuple[PeerSockets, PeerSockets, StallingProxy]]:
     ports = free_ports(2)
     urls = {m: [f"http://127.0.0.1:{p}"] for m, p in zip((1, 2), ports, strict=True)}
-    one, two = (PeerNet(CLUSTER, m, 10 + m, urls[m]) for m in (1, 2))
+    one, two = (PeerSockets(CLUSTER, m, 10 + m, urls[m]) for m in (1, 2))
     proxy = StallingProxy(ports[1])
     one.set_members({2: [f"http://127.0.0.1:{proxy.port}"]})
     two.set_members(urls)
@@ -88,7 +88,7 @@ def proxied() -> Iterator[tuple[PeerNet, PeerNet, StallingProxy]]:
 
 
 def test_heartbeats_bypass_a_stalled_bulk_path(
-    proxied: tuple[PeerNet, PeerNet, StallingProxy],
+    proxied: tuple[PeerSockets, PeerSockets, StallingProxy],
 ) -> None:
     """Heartbeats arrive while a 5 MB entry and the snapshot chunks after it are stalled."""
     one, two, proxy = proxied
@@ -113,18 +113,18 @@ def test_time_critical_raft_messages_use_the_urgent_path() -> None:
     assert not BULK & set(urgent_types)
 
 
-def listening(member: int, incarnation: int, url: list[str]) -> PeerNet:
-    """Creates a PeerNet, retrying until libzmq's thread has released the port."""
+def listening(member: int, incarnation: int, url: list[str]) -> PeerSockets:
+    """Creates a PeerSockets, retrying until libzmq's thread has released the port."""
     end = time.monotonic() + SECONDS_MAX
     while True:
         try:
-            return PeerNet(CLUSTER, member, incarnation, url)
+            return PeerSockets(CLUSTER, member, incarnation, url)
         except ConfigError:
             assert time.monotonic() < end
 
 
 def test_restarted_peer_is_reachable(
-    proxied: tuple[PeerNet, PeerNet, StallingProxy],
+    proxied: tuple[PeerSockets, PeerSockets, StallingProxy],
 ) -> None:
     one, two, proxy = proxied
     del one, proxy
@@ -147,7 +147,7 @@ def test_restarted_peer_is_reachable(
 
 
 def test_peer_with_a_newer_format_is_rejected_and_logged(
-    proxied: tuple[PeerNet, PeerNet, StallingProxy], caplog: pytest.LogCaptureFixture
+    proxied: tuple[PeerSockets, PeerSockets, StallingProxy], caplog: pytest.LogCaptureFixture
 ) -> None:
     _, two, proxy = proxied
     sock: zmq.Socket[bytes] = zmq.Context.instance().socket(zmq.DEALER)
@@ -166,13 +166,13 @@ def test_peer_with_a_newer_format_is_rejected_and_logged(
     sock.close(0)
 
 
-def stuck_peer() -> tuple[zmq.Socket[bytes], PeerNet]:
-    """Returns a socket that never reads and a PeerNet connected to it."""
+def stuck_peer() -> tuple[zmq.Socket[bytes], PeerSockets]:
+    """Returns a socket that never reads and a PeerSockets connected to it."""
     listener: zmq.Socket[bytes] = zmq.Context.instance().socket(zmq.ROUTER)
     listener.setsockopt(zmq.RCVHWM, 1)
     port = listener.bind_to_random_port("tcp://127.0.0.1")
     [own] = free_ports(1)
-    net = PeerNet(CLUSTER, 1, 1, [f"http://127.0.0.1:{own}"])
+    net = PeerSockets(CLUSTER, 1, 1, [f"http://127.0.0.1:{own}"])
     net.set_members({2: [f"http://127.0.0.1:{port}"]})
     send(net, 2, b"first")
     return listener, net

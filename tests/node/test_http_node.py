@@ -132,7 +132,10 @@ def test_metrics_cover_all_gateways(node: Node) -> None:
     for number in range(20):
         body = b'{"key":"%s"}' % (b"QUFB" * (1 + number))
         assert ask(node.port, "POST", "/v3/kv/put", body)[0] == 200
-    assert scrape(node.port)["etcd_mvcc_put_total", ""] == 20
+    puts = "grpc_method=Put,grpc_service=etcdserverpb.KV,grpc_type=unary"
+    for _ in range(4):      # Any gateway may answer.
+        got = scrape(node.port)
+        assert got["etcd_mvcc_put_total", ""] == got["grpc_server_started_total", puts] == 20
     assert ask(node.port, "GET", "/readyz")[0] == 200
 
 

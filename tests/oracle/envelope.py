@@ -12,10 +12,7 @@ GROUP = struct.Struct("<BBHIIIQQQQQIIQQ")
 REQUEST = struct.Struct("<BBHI")
 RESULT_GROUP = struct.Struct("<IIQIBBH")
 RESULT = struct.Struct("<BBHI")
-FIELDS = (
-    "user", "session", "sequence", "lowest", "member", "incarnation", "slot", "auth_revision",
-    "stored_max",
-)  # fmt: skip
+FIELDS = ("user", "session", "sequence", "lowest", "member", "incarnation", "slot", "stored_max")
 assert (HEAD.size, GROUP.size, REQUEST.size, RESULT_GROUP.size) == (8, 80, 8, 24)
 
 
@@ -47,12 +44,12 @@ def build_batch(groups: list[dict[str, Any]]) -> bytes:
     out = HEAD.pack(1, 0, 0, len(groups))
     for g in groups:
         body = b"".join(REQUEST.pack(kind, 0, 0, len(b)) + b for kind, b in g["requests"])
-        user, session, sequence, lowest, member, incarnation, slot, auth, stored_max = (
+        user, session, sequence, lowest, member, incarnation, slot, stored_max = (
             g.get(name, 0) for name in FIELDS
         )
         out += GROUP.pack(
             1, g.get("flags", 0), 0, len(g["requests"]), len(body), user, session, sequence,
-            lowest, member, incarnation, slot, 0, auth, stored_max,
+            lowest, member, incarnation, slot, 0, 0, stored_max,
         ) + body  # fmt: skip
     return out
 
@@ -65,10 +62,10 @@ def parse_batch(data: bytes) -> list[dict[str, Any]]:
     for _ in range(count):
         (
             version, flags, zero1, requests, size, user, session, sequence, lowest, member,
-            incarnation, slot, zero2, auth, stored_max,
+            incarnation, slot, zero2, zero3, stored_max,
         ) = r.unpack(GROUP)  # fmt: skip
-        need(version == 1 and flags & ~1 == 0 and zero1 == zero2 == 0, "group")
-        values = (user, session, sequence, lowest, member, incarnation, slot, auth, stored_max)
+        need(version == 1 and flags & ~1 == 0 and zero1 == zero2 == zero3 == 0, "group")
+        values = (user, session, sequence, lowest, member, incarnation, slot, stored_max)
         group: dict[str, Any] = {"flags": flags, **dict(zip(FIELDS, values, strict=True))}
         body = Reader(r.take(size))
         group["requests"] = []

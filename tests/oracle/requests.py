@@ -326,7 +326,6 @@ class Group:
     member: int = 1
     incarnation: int = 1
     slot: int = 0
-    auth_revision: int = 0
     stored_max: int = 0
     flags: int = field(default=0)
 
@@ -349,7 +348,7 @@ class Group:
             self.incarnation,
             self.slot,
             0,
-            self.auth_revision,
+            0,
             self.stored_max,
         )
         return head + body

@@ -8,7 +8,7 @@ from contextlib import closing
 
 import pytest
 
-from kvnode._core.gateway.memory_accounts import Accounts, Holder
+from kvnode._core.admission.memory_accounts import Holder, MemoryAccounts
 from kvnode._core.gateway.native_sockets import NativeSockets
 from kvnode.base.limits import KIB, MIB
 from kvnode.server.gateway.memory import FILL_BYTES_PER_SECOND, MemoryGuard, ProcessMemory
@@ -23,7 +23,7 @@ class Process(ProcessMemory):
     def __init__(self) -> None:
         self.costs: dict[str, int] = {}
         self.seconds = 1.0
-        self.accounts = Accounts()
+        self.accounts = MemoryAccounts()
         self.events: list[tuple[int, bool]] = []
         sockets = NativeSockets(
             self.accounts, lambda: [self.events.pop()] if self.events else [], False)
@@ -94,7 +94,7 @@ def test_a_native_hoarder_is_ended_in_the_middle_of_a_turn() -> None:
 
 
 def test_idle_connections_make_nobody_wait() -> None:
-    accounts = Accounts(all_max=LIMIT)
+    accounts = MemoryAccounts(all_max=LIMIT)
     while accounts.can_connect():
         last = Holder(accounts, lambda: None, 64 * KIB)
     last.add(MIB)

@@ -66,7 +66,7 @@ class Server:
 
 
 class Net:
-    """Replaces `net/peer_sockets.PeerNet` for one run of consensus."""
+    """Replaces `net/peer_sockets.PeerSockets` for one run of consensus."""
 
     def __init__(self, member: Member) -> None:
         self.member = member

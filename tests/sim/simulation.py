@@ -21,7 +21,7 @@ from tests.sim.checks import Checks
 from tests.sim.clients import Client, Operation
 from tests.sim.faults import Faults
 from tests.sim.member import Member
-from tests.sim.users import Accounts, Administrator, UserClient
+from tests.sim.users import Administrator, MemoryAccounts, UserClient
 from tests.sim.watchers import WATCHERS, Watcher
 from tests.sim.world import MS, SECOND, Network, SafetyError, World
 
@@ -79,7 +79,7 @@ class Simulation:
         if trace:
             self.world.trace = []
         # This choice uses no random number, so it doesn't affect the seeds without users.
-        self.accounts = Accounts() if options.pop("users", seed % 6 == 5) else None
+        self.accounts = MemoryAccounts() if options.pop("users", seed % 6 == 5) else None
         random = self.world.random
         self.lease = bool(options.pop("read_lease", random.random() < 0.25))
         self.drift = LEASE_DRIFT if self.lease else random.choice([0.0, 0.05, 0.3])

@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING
 
 from google.protobuf.message import Message
 
-from kvnode._core.gateway.admission import Admission, Login
+from kvnode._core.admission.admission import Admission, Login
 from kvnode.base.codes import USER_NODE, USER_UNRESOLVED, Code, Kind, Need
 from kvnode.proto import auth_pb2 as authpb
 from kvnode.proto import rpc_pb2 as pb
@@ -143,7 +143,7 @@ class Users:
         self.gateway.read(ANY_KEY, False, caught_up)
 
 
-class Accounts:
+class MemoryAccounts:
     """State that the clients share: whether authentication is on, and recent passwords."""
 
     def __init__(self) -> None:
@@ -157,7 +157,9 @@ class UserClient(Client):
     If its user number has changed, it opens a new session and abandons its pending request.
     """
 
-    def __init__(self, sim: Simulation, number: int, accounts: Accounts, name: str = "") -> None:
+    def __init__(
+        self, sim: Simulation, number: int, accounts: MemoryAccounts, name: str = ""
+    ) -> None:
         super().__init__(sim, number)
         self.accounts = accounts
         self.user_name = name or NAMES[number % len(NAMES)]
@@ -240,7 +242,7 @@ def change(kind: Kind, message: Message) -> UserChange:
 class Administrator(UserClient):
     """Creates users and enables authentication, then keeps revoking and restoring permissions."""
 
-    def __init__(self, sim: Simulation, number: int, accounts: Accounts) -> None:
+    def __init__(self, sim: Simulation, number: int, accounts: MemoryAccounts) -> None:
         super().__init__(sim, number, accounts, ROOT)
         self.passwords = 0
         self.script: list[Request] = []

@@ -14,7 +14,7 @@ from bisect import bisect_left
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING
 
-from kvnode._core.gateway.watch_calls import Watches
+from kvnode._core.gateway.watch_calls import WatchCalls
 from kvnode._core.watch.watch_hub import WatchHub
 from kvnode.base.codes import USER_NODE
 from kvnode.proto import kv_pb2, rpc_pb2
@@ -56,7 +56,7 @@ class Hub:
             progress_us=PROGRESS_US,
         )
         self.hub.identify(1, member.id)
-        self.watches = Watches(self.hub)
+        self.watches = WatchCalls(self.hub)
         self.streams: dict[int, tuple[Watcher, int]] = {}
         self.sent: dict[int, int] = {}
 

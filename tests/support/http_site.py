@@ -12,7 +12,7 @@ import dataclasses
 from collections.abc import Callable
 from typing import Any, ClassVar
 
-from kvnode._core.gateway.memory_accounts import Accounts
+from kvnode._core.admission.memory_accounts import MemoryAccounts
 from kvnode.api.errors import Refused
 from kvnode.api.http.server import HttpServer
 from kvnode.api.node import Facts
@@ -73,7 +73,7 @@ class FakeSite:
 
     def __init__(self, **flags: Any) -> None:
         self.config = Config(**flags)
-        self.accounts = Accounts()
+        self.accounts = MemoryAccounts()
         self.handlers: dict[str, Any] = {}
         self.calls: list[FakeCall] = []
         self.metadata: list[dict[str, str] | None] = []

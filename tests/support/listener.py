@@ -11,7 +11,7 @@ from typing import Any
 
 import uvloop
 
-from kvnode._core.gateway.admission import Admission
+from kvnode._core.admission.admission import Admission
 from kvnode._core.http2.connection import Http2
 from kvnode.net.certificates import Certificates
 from kvnode.server.gateway.listener import ClientListener

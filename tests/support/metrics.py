@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from typing import Any
-
 from prometheus_client.parser import text_string_to_metric_families
 
 from kvnode._core.shared import metrics
@@ -31,19 +29,17 @@ class FakeRegion:
         return self.peer_series
 
 
-def calls(started: int) -> dict[str, dict[str, Any]]:
-    return {
-        "/etcdserverpb.KV/Put": {
-            "type": "unary", "started": started, "handled": {"OK": started - 1, "Canceled": 1},
-            "received": started, "received_bytes": 100, "sent": started, "sent_bytes": 200,
-            "seconds": [started] + [0] * 11, "seconds_sum": 0.25,
-        },
-        "/etcdserverpb.Watch/Watch": {
-            "type": "bidi_stream", "started": 1, "handled": {"OK": 0, "Canceled": 0},
-            "received": 1, "received_bytes": 1, "sent": 5, "sent_bytes": 5,
-            "seconds": [0] * 12, "seconds_sum": 0.0,
-        },
-    }  # fmt: skip
+def count_calls(gateway: FakeRegion, puts: int) -> None:
+    """Stores Puts, of which one was cancelled, and one open Watch."""
+    put = metrics.RPC_SERIES["/etcdserverpb.KV/Put"]
+    ok = put * len(metrics.GRPC_CODE_NAMES)
+    gateway.cells |= {
+        (metrics.RPCS_STARTED, put): [puts],
+        (metrics.RPCS_HANDLED, ok): [puts - 1], (metrics.RPCS_HANDLED, ok + 1): [1],
+        (metrics.RPC_TIME, put): [puts] + [0] * 11 + [250_000],
+        (metrics.RPCS_STARTED, metrics.RPC_SERIES["/etcdserverpb.Watch/Watch"]): [1],
+        (metrics.RPCS_STARTED, metrics.NO_RPC): [1000],
+    }
 
 
 def readings() -> Readings:
@@ -61,6 +57,7 @@ def readings() -> Readings:
                 FakeRegion(RANGES=6, WATCHERS=2)]
     for number, gateway in enumerate(gateways):
         gateway.store(metrics.RANGE_TIME, [3 + number] + [0] * 20 + [500_000], success="true")
+        count_calls(gateway, puts=10 - 5 * number)
     probe = {"type": "readyz", "name": "linearizable_read"}
     gateways[0].store(metrics.PROBE_RESULTS, [5], **probe, status="success")
     gateways[0].store(metrics.LAST_PROBE, [PROBE_SUCCEEDED], **probe)
@@ -69,8 +66,7 @@ def readings() -> Readings:
     return Readings(
         member_id=0xABC,
         facts=Facts(1000, 500, 1 << 31, 0xABC, 20, 19, 2, backup=1, silences={"applier": 1.5}),
-        regions=[FakeRegion(RESTARTS=1), applier, consensus, *gateways],
-        calls=[calls(10), calls(5)],
+        regions=[FakeRegion(RESTARTS=1), applier, consensus, FakeRegion(), *gateways],
         use=Use(1.5, 1 << 20, 1 << 30, 30, 1024, 1.7e9),
         keys=12,
         pending=3,

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import struct
 
-from kvnode._core.gateway.admission import Admission
+from kvnode._core.admission.admission import Admission
 from kvnode._core.gateway.compaction_waiters import CompactionWaiters
 from kvnode._core.gateway.grpc_kv import METHODS, GrpcResponseWriter, KvMethods
 from kvnode._core.gateway.proposer import Proposer

@@ -7,13 +7,13 @@ import time
 
 from kvnode._core.net.peer_header import Incoming
 from kvnode.net.peer_frames import PeerFrame
-from kvnode.net.peer_sockets import PeerNet
+from kvnode.net.peer_sockets import PeerSockets
 
 CLUSTER = 7
 SECONDS_MAX = 10.0
 
 
-def wait(net: PeerNet, count: int = 1) -> list[Incoming]:
+def wait(net: PeerSockets, count: int = 1) -> list[Incoming]:
     """Receives at least `count` frames."""
     got: list[Incoming] = []
     end = time.monotonic() + SECONDS_MAX
@@ -25,7 +25,7 @@ def wait(net: PeerNet, count: int = 1) -> list[Incoming]:
     return got
 
 
-def send(net: PeerNet, member: int, payload: bytes, urgent: bool = False) -> None:
+def send(net: PeerSockets, member: int, payload: bytes, urgent: bool = False) -> None:
     """Sends once the peer is connected."""
     end = time.monotonic() + SECONDS_MAX
     while not net.send(member, PeerFrame.MESSAGE, payload, urgent):

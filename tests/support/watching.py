@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass, field
 
-from kvnode._core.gateway.watch_calls import Watches
+from kvnode._core.gateway.watch_calls import WatchCalls
 from kvnode._core.mvcc.ranges import RangeReader
 from kvnode._core.watch.watch_hub import WatchHub
 from kvnode.proto import rpc_pb2
@@ -26,7 +26,7 @@ class Site:
         self.hub = WatchHub(self.calls, **hub)
         self.hub.identify(11, 22)
         self.hub.set_term(3)
-        self.watches = Watches(self.hub)
+        self.watches = WatchCalls(self.hub)
         self.now = 0
         self.freed = 0
         self.compacted = 0          # as committed

@@ -24,7 +24,7 @@ def test_check_passes(name: str) -> None:
 def core(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     """An empty folder of _core, in a tree that the checks read instead of the project."""
     monkeypatch.setattr(checks, "ROOT", tmp_path)
-    folder = tmp_path / "kvnode/_core/raft"
+    folder = tmp_path / "kvnode/_core/log"
     folder.mkdir(parents=True)
     return folder
 
@@ -38,15 +38,33 @@ def core(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     ("def f():\n    import os, kvnode.proto as proto", "kvnode.proto"),
     ("cimport kvnode.basement", "kvnode.basement"),
     ("import kvnode", "kvnode"),
+    ("from kvnode._core.mvcc.records cimport Record", "kvnode._core.mvcc.records.Record"),
+    ("from .. import storage", "kvnode._core.storage"),                # in the same row
+    ("cimport kvnode._core.bytes_and_more", "kvnode._core.bytes_and_more"),
 ])
 def test_core_must_not_import_upward(core: Path, suffix: str, text: str, name: str) -> None:
-    allowed = "from kvnode.base import ids\nfrom kvnode._core.log cimport x\nfrom . import types\n"
+    allowed = "from kvnode.base import a\nfrom kvnode._core.bytes cimport b\nfrom . import c\n"
     (core / f"log{suffix}").write_text(allowed + text)
-    assert checks.check_core() == [f"kvnode/_core/raft/log{suffix}: _core must not import {name}"]
+    assert checks.check_core() == [
+        f"kvnode/_core/log/log{suffix}: _core/log must not import {name}"]
+
+
+def test_a_new_folder_of_core_needs_a_place_in_the_order(core: Path) -> None:
+    (core.rename(core.with_name("logs")) / "a.pyx").touch()
+    assert checks.check_core() == ["kvnode/_core/logs/a.pyx: add logs to CORE_ORDER in "
+                                   "tools/checks.py"]
+
+
+@pytest.mark.parametrize("folder", [folder for row in checks.CORE_ORDER for folder in row])
+def test_a_folder_of_core_names_its_python_counterpart(folder: str) -> None:
+    package = checks.ROOT / "kvnode"
+    [line] = (package / "_core" / folder / "__init__.py").read_text().splitlines()
+    _, places = line.removesuffix('."""').split(". Python: ")
+    assert places == "none" or all((package / place).exists() for place in places.split(", "))
 
 
 def test_a_cycle_through_a_stub_is_found(core: Path) -> None:
-    (core / "a.pxd").write_text("from kvnode._core.raft.b cimport B")
+    (core / "a.pxd").write_text("from kvnode._core.log.b cimport B")
     assert not checks.check_cycles()
-    (core / "b.pyi").write_text("from kvnode._core.raft import a")
+    (core / "b.pyi").write_text("from kvnode._core.log import a")
     assert checks.check_cycles()

@@ -1,1 +1,1 @@
-"""Users, roles, tokens and permission checks."""
+"""Users, roles, tokens and permission checks. Python: server/gateway/users.py, api/auth.py."""

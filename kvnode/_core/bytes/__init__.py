@@ -1,1 +1,1 @@
-"""Bounded readers, growable buffers, CRC32C, fields of protobuf messages."""
+"""Bounded readers, buffers, CRC32C and protobuf fields. Python: base/protobuf_wire.py."""

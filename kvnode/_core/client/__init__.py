@@ -1,0 +1,1 @@
+"""The client's gRPC calls, and its count of forks. Python: client."""

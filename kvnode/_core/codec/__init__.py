@@ -1,1 +1,1 @@
-"""Encoders and decoders for etcd's messages and for the envelope that carries them."""
+"""Encodes and decodes etcd's messages, and the envelope that carries them. Python: proto."""

@@ -43,7 +43,6 @@ cdef struct Group:
     uint64_t member
     uint64_t incarnation
     uint32_t slot
-    uint64_t auth_revision
     uint64_t stored_max
     kv_slice body              # all requests: headers and bodies
 

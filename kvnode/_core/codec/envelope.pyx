@@ -27,7 +27,7 @@ Group, 80 bytes and its requests:
     48 u64 incarnation   of the origin gateway
     56 u32 slot          the gateway's number of the group, echoed in its result
     60 u32 zero
-    64 u64 auth_revision
+    64 u64 zero
     72 u64 stored_max    the quota as a bound on logical bytes (state/quota); 0 = none
     80 requests, each { u8 kind, u8 flags, u16 zero, u32 length } and the body, a client's bytes
 
@@ -59,7 +59,7 @@ Invariants:
 3. Readers yield slices that are valid as long as their input is.
 
 The envelope has no checksums, because log records and transports have their own. Request bodies
-are validated by checks.check_request.
+are validated by request_checks.check_request.
 """
 
 from libc.stdint cimport uint16_t
@@ -82,7 +82,7 @@ cdef packed struct GroupHeader:
     uint32_t count, size, user
     uint64_t session, sequence, lowest, member, incarnation
     uint32_t slot, zero60
-    uint64_t auth_revision, stored_max
+    uint64_t zero64, stored_max
 
 cdef packed struct ResultsHeader:
     uint32_t slot, count
@@ -120,8 +120,7 @@ cdef size_t env_open_group(kv_buf *b, const Group *g) noexcept nogil:
     cdef GroupHeader h = GroupHeader(
         version=ENV_VERSION, flags=g.flags, zero2=0, count=0, size=0, user=g.user,
         session=g.session, sequence=g.sequence, lowest=g.lowest, member=g.member,
-        incarnation=g.incarnation, slot=g.slot, zero60=0, auth_revision=g.auth_revision,
-        stored_max=g.stored_max)
+        incarnation=g.incarnation, slot=g.slot, zero60=0, zero64=0, stored_max=g.stored_max)
     return append(b, &h, ENV_GROUP_BYTES)
 
 
@@ -158,10 +157,10 @@ cdef int env_next_group(kv_rd *r, uint32_t *left, Group *g) noexcept nogil:
         return ENV_BAD_VERSION
     if h.flags & ~ENV_GROUP_FLAGS:
         return ENV_BAD_FLAGS
-    if h.zero2 or h.zero60 or read_body(r, h.size, &body) != ENV_ITEM:
+    if h.zero2 or h.zero60 or h.zero64 or read_body(r, h.size, &body) != ENV_ITEM:
         return ENV_BAD
     g[0] = Group(h.flags, h.count, h.user, h.session, h.sequence, h.lowest, h.member,
-                 h.incarnation, h.slot, h.auth_revision, h.stored_max, body)
+                 h.incarnation, h.slot, h.stored_max, body)
     left[0] -= 1
     return ENV_ITEM
 
@@ -271,10 +270,10 @@ cdef int res_next(kv_rd *r, uint32_t *left, Result *q) noexcept nogil:
 # --- Python interface ---------------------------------------------------------------------------
 
 def encode_group(requests, flags=0, user=0, session=0, sequence=0, lowest=0, member=0,
-                 incarnation=0, slot=0, auth_revision=0, stored_max=0):
+                 incarnation=0, slot=0, stored_max=0):
     """Encodes a group. `requests` is a sequence of (kind, body)."""
     cdef Group g = Group(flags, 0, user, session, sequence, lowest, member, incarnation, slot,
-                         auth_revision, stored_max, kv_slice(NULL, 0))
+                         stored_max, kv_slice(NULL, 0))
     cdef kv_buf b = empty_buf()
     try:
         env_open_group(&b, &g)

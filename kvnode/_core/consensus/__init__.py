@@ -1,1 +1,1 @@
-"""The work that consensus does for each log entry."""
+"""The work that consensus does for each log entry. Python: server/consensus."""

@@ -1,1 +1,1 @@
-"""Reads and writes etcd's bbolt files, and converts between their buckets and the database."""
+"""Reads and writes etcd's bbolt files, and converts their buckets. Python: etcd_files."""

@@ -13,7 +13,7 @@ ctypedef struct Step:
     uint32_t at                # the next entry to visit
 
 
-cdef class BoltFile:
+cdef class BoltReader:
     cdef readonly object path
     cdef int fd
     cdef readonly uint64_t page_bytes
@@ -22,7 +22,7 @@ cdef class BoltFile:
 
 
 cdef class Walk:
-    cdef BoltFile file
+    cdef BoltReader file
     cdef uint64_t pages_read   # bounds the walk through a damaged file
     cdef uint64_t page_number  # the page read last, for error messages
     cdef int depth

@@ -2,7 +2,7 @@ from collections.abc import Iterator
 from os import PathLike
 from typing import Final
 
-class BoltFile:
+class BoltReader:
     path: Final[str]
     page_bytes: Final[int]
     pages: Final[int]
@@ -12,6 +12,6 @@ class BoltFile:
     def entries(self, name: bytes) -> dict[bytes, bytes]: ...
 
 class Walk:
-    def __init__(self, file: BoltFile) -> None: ...
+    def __init__(self, file: BoltReader) -> None: ...
     def __iter__(self) -> Iterator[tuple[bytes, bytes, int]]: ...
     def __next__(self) -> tuple[bytes, bytes, int]: ...

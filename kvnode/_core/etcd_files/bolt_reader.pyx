@@ -46,7 +46,7 @@ cdef tuple read_meta(int fd, path):
     raise CorruptionError("this is not an etcd database", path)
 
 
-cdef class BoltFile:
+cdef class BoltReader:
     """The database in the first `length` bytes of an open file. Errors: CorruptionError."""
 
     def __init__(self, int fd, unsigned long long length, path=""):
@@ -84,7 +84,7 @@ cdef class BoltFile:
 cdef class Walk:
     """An iterator over one bucket."""
 
-    def __cinit__(self, BoltFile file not None):
+    def __cinit__(self, BoltReader file not None):
         self.file = file
         self.depth = -1
 

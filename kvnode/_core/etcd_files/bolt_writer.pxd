@@ -17,7 +17,7 @@ ctypedef struct Level:
     kv_buf data
 
 
-cdef class PageWriter:
+cdef class BoltWriter:
     cdef bint counting         # pages are only numbered, not written
     cdef uint64_t next         # number of the next page
     cdef uint64_t root         # the root page of the tree of buckets, set by `finish`

@@ -26,13 +26,13 @@ cdef enum:
     FREELIST_PAGE = 2          # follows the two meta pages
 
 
-cdef class PageWriter:
+cdef class BoltWriter:
     """Counts pages. Given `plan`, a finished counting writer, it writes them instead.
 
     For each bucket in order, `add` its entries and call `end_bucket`. Then call `finish`.
     """
 
-    def __cinit__(self, PageWriter plan=None):
+    def __cinit__(self, BoltWriter plan=None):
         self.counting = plan is None
         self.next = FREELIST_PAGE + 1
         self.roots = {}
@@ -75,7 +75,7 @@ cdef class PageWriter:
         return chunk
 
 
-cdef uint8_t *new_page(PageWriter w, PageHeader header) except NULL nogil:
+cdef uint8_t *new_page(BoltWriter w, PageHeader header) except NULL nogil:
     """Appends a zeroed page with its overflow pages, and returns the end of its header."""
     cdef size_t size = (1 + <size_t>header.overflow) * PAGE_BYTES
     cdef uint8_t *page = kv_buf_grow(&w.out, size)
@@ -94,7 +94,7 @@ cdef inline void shift_offset(uint8_t *entry, int height, size_t n) noexcept nog
         (<LeafEntry *>entry).offset += n
 
 
-cdef int add_entry(PageWriter w, int height, uint8_t *entry, kv_slice key,
+cdef int add_entry(BoltWriter w, int height, uint8_t *entry, kv_slice key,
                    kv_slice value) except -1 nogil:
     """Adds an entry to a level, after closing the level's page if it is full."""
     if height == LEVELS_MAX:
@@ -116,7 +116,7 @@ cdef int add_entry(PageWriter w, int height, uint8_t *entry, kv_slice key,
     level.bytes += key.n + value.n
 
 
-cdef uint64_t close_page(PageWriter w, int height, bint is_root) except 0 nogil:
+cdef uint64_t close_page(BoltWriter w, int height, bint is_root) except 0 nogil:
     """Writes a level's open page, links it from its parent, and returns its number."""
     cdef Level *level = &w.levels[height]
     cdef size_t i, heads = BOLT_HEAD_BYTES * <size_t>level.count
@@ -138,7 +138,7 @@ cdef uint64_t close_page(PageWriter w, int height, bint is_root) except 0 nogil:
     return link.child
 
 
-cdef uint64_t end_tree(PageWriter w) except 0:
+cdef uint64_t end_tree(BoltWriter w) except 0:
     """Closes all open pages and returns the number of the root page."""
     cdef int height = 0
     while height < w.top:              # closing a page may add a level
@@ -150,9 +150,9 @@ cdef uint64_t end_tree(PageWriter w) except 0:
 
 def build(dict buckets not None):
     """Returns a whole file for {name: sorted [(key, value)]}. For tests."""
-    cdef PageWriter w = None
+    cdef BoltWriter w = None
     for _ in range(2):
-        w = PageWriter(plan=w)
+        w = BoltWriter(plan=w)
         for name, entries in sorted(buckets.items()):
             for key, value in entries:
                 w.add(slice_of(key), slice_of(value))

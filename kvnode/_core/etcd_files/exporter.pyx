@@ -27,7 +27,7 @@ from kvnode._core.bytes.buf cimport (
 )
 from kvnode._core.bytes.protobuf_fields cimport write_int_field
 from kvnode._core.bytes.slices cimport slice_of
-from kvnode._core.etcd_files.bolt_writer cimport PAGE_BYTES, PageWriter
+from kvnode._core.etcd_files.bolt_writer cimport PAGE_BYTES, BoltWriter
 from kvnode._core.lease.leases cimport Lease, decode_lease_record
 from kvnode._core.mvcc.records cimport (
     REC_CORRUPT, REC_FAILED, REC_HEAD_BYTES, REC_NOMEM, REC_NONE, REC_OK, REC_TOMBSTONE, Record,
@@ -60,7 +60,7 @@ cdef class Exporter:
     cdef size_t unreleased     # bytes read since the last release
     cdef list pending          # unfinished buckets: (name, iterator over a small bucket's entries)
     cdef void *cursor
-    cdef PageWriter pages
+    cdef BoltWriter pages
     cdef kv_buf scratch        # holds a record that is stored in several chunks
     cdef uint64_t revision     # of the current record
     cdef bint stopped
@@ -70,7 +70,7 @@ cdef class Exporter:
         self.txn = txn
         self.small = small
         self.release = release
-        self.start(PageWriter())
+        self.start(BoltWriter())
 
     def __dealloc__(self):
         self.close_cursor()
@@ -89,7 +89,7 @@ cdef class Exporter:
         """Returns the length of the file in bytes."""
         self.read(1)           # a counting writer has no output, so this runs to the end
         total = self.pages.next * PAGE_BYTES
-        self.start(PageWriter(plan=self.pages))
+        self.start(BoltWriter(plan=self.pages))
         return total
 
     def read(self, size_t enough):
@@ -105,7 +105,7 @@ cdef class Exporter:
                     self.pages.finish()
         return b"" if self.stopped else self.pages.take()
 
-    cdef start(self, PageWriter pages):
+    cdef start(self, BoltWriter pages):
         """Starts a pass over all buckets."""
         self.pages = pages
         self.pending = [(name, iter(sorted(self.small.get(name, {}).items())))

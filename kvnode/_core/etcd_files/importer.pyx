@@ -21,9 +21,9 @@ from kvnode._core.bytes.buf cimport (
 )
 from kvnode._core.bytes.protobuf_fields cimport Fields, fields_of, next_field, read_int
 from kvnode._core.codec.kv_messages cimport KeyValue, decode_kv
-from kvnode._core.etcd_files.bolt_reader cimport BoltFile, Walk
+from kvnode._core.etcd_files.bolt_reader cimport BoltReader, Walk
 from kvnode._core.etcd_files.bolt_format cimport fnv1a
-from kvnode._core.lease.lease_keys cimport (
+from kvnode._core.mvcc.lease_keys cimport (
     LEASE_KEY_BYTES, lease_attach, lease_detach, lease_entry,
 )
 from kvnode._core.lease.leases cimport Lease, lease_put, lease_ttl_max
@@ -136,7 +136,7 @@ cdef class Importer:
     def __dealloc__(self):
         writer_free(&self.w)
 
-    def run(self, BoltFile file not None, uint64_t upto):
+    def run(self, BoltReader file not None, uint64_t upto):
         """Imports the file and returns (its newest revision, the state hash).
 
         Records after revision `upto` are skipped, unless it is 0. Blocking, mostly without the GIL.

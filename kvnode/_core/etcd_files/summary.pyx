@@ -10,14 +10,14 @@ from kvnode._core.bytes.buf cimport kv_load_be64, kv_slice
 from kvnode._core.bytes.crc cimport kv_crc32c, kv_crc_init
 from kvnode._core.bytes.slices cimport bytes_of
 from kvnode._core.codec.kv_messages cimport KeyValue, decode_kv
-from kvnode._core.etcd_files.bolt_reader cimport BoltFile, Walk
+from kvnode._core.etcd_files.bolt_reader cimport BoltReader, Walk
 
 from kvnode.base.errors import CorruptionError
 
 kv_crc_init()
 
 
-def summarize(BoltFile file not None):
+def summarize(BoltReader file not None):
     """Returns (hash, revision, number of keys). Errors: CorruptionError."""
     cdef uint32_t crc = 0
     cdef unsigned long long revision = 0

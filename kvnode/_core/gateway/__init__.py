@@ -1,1 +1,1 @@
-"""A gateway's per-request work: proposals, reads, responses and etcd's most frequent methods."""
+"""A gateway's work per request: proposals, reads and responses. Python: server/gateway."""

@@ -1,7 +1,7 @@
 from collections.abc import Callable
 from typing import Final
 
-from kvnode._core.gateway.admission import Admission
+from kvnode._core.admission.admission import Admission
 from kvnode._core.http2.calls import Calls, Methods
 from kvnode._core.mvcc.ranges import RangeReader
 

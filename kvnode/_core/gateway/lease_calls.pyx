@@ -32,7 +32,7 @@ from kvnode._core.codec.kv_messages cimport RespHeader, put_header
 from kvnode._core.codec.lease_messages cimport (
     LeaseReq, decode_lease, put_lease_key, put_lease_response, put_lease_status, put_time_to_live,
 )
-from kvnode._core.gateway.admission cimport Admission
+from kvnode._core.admission.admission cimport Admission
 from kvnode._core.http2.calls cimport Call, Calls, Methods
 from kvnode._core.lease.leases cimport lease_keys
 from kvnode._core.mvcc.ranges cimport RangeReader

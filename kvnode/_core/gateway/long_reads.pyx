@@ -31,7 +31,7 @@ from kvnode._core.bytes.buf cimport (
 )
 from kvnode._core.codec.envelope cimport STATE_EXECUTED
 from kvnode._core.codec.kv_messages cimport decode_range, header_size, put_header, range_finish
-from kvnode._core.gateway.memory_accounts cimport Accounts
+from kvnode._core.admission.memory_accounts cimport MemoryAccounts
 from kvnode._core.gateway.responses cimport call_of
 from kvnode._core.http2.calls cimport GRPC_RESOURCE_EXHAUSTED
 from kvnode._core.mvcc.ranges cimport (
@@ -262,7 +262,7 @@ cdef class LongReads:
 
     cdef bint may_continue(self, ResponseWriter writer, LongRead *r) noexcept:
         """Whether there is space for the output of another slice."""
-        cdef Accounts accounts = self.writers.accounts
+        cdef MemoryAccounts accounts = self.writers.accounts
         if r.is_txn and not r.txn.measured:
             return True
         if r.mode != LONG_WHOLE:
@@ -274,7 +274,7 @@ cdef class LongReads:
         return self.large == r
 
     cdef void charge(self, LongRead *r) noexcept:
-        cdef Accounts accounts = self.writers.accounts
+        cdef MemoryAccounts accounts = self.writers.accounts
         accounts.count_out(accounts.of(&r.ref), <int64_t> r.out.n - r.charged)
         r.charged = <int64_t> r.out.n
         cdef int64_t held = r.body.size() + read_txn_bytes(&r.txn)
@@ -322,7 +322,7 @@ cdef class LongReads:
 
     cdef bint step_txn(self, ResponseWriter writer, RangeReader reader, LongRead *r) except -1:
         """Runs a slice of each pass, so that a small Txn is answered at once."""
-        cdef Accounts accounts = self.writers.accounts
+        cdef MemoryAccounts accounts = self.writers.accounts
         cdef int rc
         if not r.txn.measured:
             rc = self.txn_slice(reader, r)

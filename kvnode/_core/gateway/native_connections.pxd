@@ -6,7 +6,7 @@ from libcpp.unordered_map cimport unordered_map
 from libcpp.vector cimport vector
 
 from kvnode._core.bytes.buf cimport kv_buf
-from kvnode._core.gateway.memory_accounts cimport Account, Holder, RequestHandle
+from kvnode._core.admission.memory_accounts cimport Account, Holder, RequestHandle
 from kvnode._core.gateway.native_sockets cimport NativeSocket, NativeSockets
 from kvnode._core.gateway.responses cimport ResponseWriter
 from kvnode._core.net.zmq_functions cimport Zmq, zmq_msg
@@ -18,7 +18,7 @@ cdef cppclass Conn:
     bint used
     bint accepted          # its HELLO was accepted
     bint blocked           # the socket did not accept its responses; each turn retries
-    bint active            # in Conns.active
+    bint active            # in NativeConnections.active
     Account *account
     int64_t queued         # bytes of large messages that libzmq holds
     int64_t charged        # response bytes charged to the account
@@ -48,7 +48,7 @@ cdef inline int64_t event_cost(uint32_t size) noexcept:
     return 1024 + 2 * <int64_t> size
 
 
-cdef class Conns(ResponseWriter):
+cdef class NativeConnections(ResponseWriter):
     cdef:
         Zmq z
         void *sock

@@ -1,11 +1,11 @@
 from collections.abc import Callable
 from typing import Any, Final
 
-from kvnode._core.gateway.admission import Login
+from kvnode._core.admission.admission import Login
 from kvnode._core.gateway.native_sockets import NativeSockets
 from kvnode._core.gateway.responses import ResponseWriter
 
-class Conns(ResponseWriter):
+class NativeConnections(ResponseWriter):
     sends: Final[int]
     def __init__(
         self, functions: Callable[[str], int | None], socket: int, sockets: NativeSockets

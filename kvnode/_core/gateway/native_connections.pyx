@@ -76,7 +76,7 @@ cdef void free_buffers(Conn *c) noexcept:
     c.long_sent = 0
 
 
-cdef class Conns(ResponseWriter):
+cdef class NativeConnections(ResponseWriter):
     """`functions` maps the names of libzmq's functions to their addresses. `socket` is the address
     of a bound ROUTER socket (pyzmq's `underlying`)."""
 

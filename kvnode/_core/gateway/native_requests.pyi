@@ -1,13 +1,13 @@
 from collections.abc import Callable
 
-from kvnode._core.gateway.native_connections import Conns
+from kvnode._core.gateway.native_connections import NativeConnections
 from kvnode._core.gateway.native_streams import NativeStreams
 from kvnode._core.gateway.proposer import Proposer
 
 class NativeRequests:
     def __init__(
-        self, conns: Conns, streams: NativeStreams, proposer: Proposer, *, max_request_bytes: int,
-        leader: Callable[[], int], is_moving: Callable[[], bool],
+        self, conns: NativeConnections, streams: NativeStreams, proposer: Proposer, *,
+        max_request_bytes: int, leader: Callable[[], int], is_moving: Callable[[], bool],
     ) -> None: ...
     def reassure_writers(self) -> None: ...
     def drain(self, now_us: int, most: int = 4096, pending_max: int = ...) -> int: ...

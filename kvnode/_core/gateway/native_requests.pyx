@@ -3,7 +3,7 @@
 
 server/gateway/native_port calls `drain`, which validates each message on the ROUTER socket.
 Key-value requests go to `proposer` and streams to `native_streams`. Rare messages (HELLO,
-administration) become events for Python. `conns` sends the responses.
+administration) become events for Python. `native_connections` sends the responses.
 
 docs/protocol.md specifies the messages.
 """
@@ -17,7 +17,7 @@ from kvnode._core.codec.native cimport (
     PIECE_BYTES, PING_BYTES, OP_ERROR, OP_TAKEN, OP_UNKNOWN, OP_PIECE, OP_RECEIVING, Header, Item,
     read_header, write_header,
 )
-from kvnode._core.gateway.native_connections cimport Conn, Conns, event_cost
+from kvnode._core.gateway.native_connections cimport Conn, NativeConnections, event_cost
 from kvnode._core.gateway.native_sockets cimport NativeSocket
 from kvnode._core.gateway.native_streams cimport NativeStreams
 from kvnode._core.gateway.proposer cimport Proposer, Origin, is_write
@@ -51,13 +51,13 @@ cdef class NativeRequests:
     """
 
     cdef:
-        Conns conns
+        NativeConnections conns
         Proposer proposer
         NativeStreams streams
         uint64_t max_request
         object leader, is_moving
 
-    def __cinit__(self, Conns conns not None, NativeStreams streams not None,
+    def __cinit__(self, NativeConnections conns not None, NativeStreams streams not None,
                   Proposer proposer not None, *, max_request_bytes, leader, is_moving):
         self.conns = conns
         self.streams = streams
@@ -81,7 +81,7 @@ cdef class NativeRequests:
 
         Call it while no PING is read. They would take the silence for a dead member, and resend.
         """
-        cdef Conns t = self.conns
+        cdef NativeConnections t = self.conns
         cdef NativeSocket s
         for c in t.conns:
             if c.used and c.accepted:
@@ -95,7 +95,7 @@ cdef class NativeRequests:
         Afterwards the requests are in the proposer, the read queue or `conns.take_events()`. A
         client that would have more than `pending_max` unanswered bytes is disconnected instead.
         """
-        cdef Conns t = self.conns
+        cdef NativeConnections t = self.conns
         cdef zmq_msg ident, body, extra
         cdef int count = 0
         cdef int64_t size, total = 0
@@ -139,7 +139,7 @@ cdef class NativeRequests:
 
     cdef int on_frames(self, Conn *c, zmq_msg *first, int64_t size) except -1:
         """Handles a message whose frames have `size` bytes together."""
-        cdef Conns t = self.conns
+        cdef NativeConnections t = self.conns
         cdef NativeSocket socket = t.socket_of[c.number]
         cdef bint opening = socket.delivered == 0
         c.seen_us = t.now_us
@@ -156,7 +156,7 @@ cdef class NativeRequests:
         return 0
 
     cdef int on_message(self, Conn *c, const uint8_t *p, size_t n) except -1:
-        cdef Conns t = self.conns
+        cdef NativeConnections t = self.conns
         cdef const Header *h = read_header(p, n)
         if h == NULL:
             return t.fail(c, CODE_MALFORMED, b"a message must start with the 32-byte header, "
@@ -195,7 +195,7 @@ cdef class NativeRequests:
 
     cdef int on_piece(self, Conn *c, uint32_t size, const uint8_t *p, size_t n) except -1:
         """Collects n more bytes of a message of `size` bytes, and handles it when it is whole."""
-        cdef Conns t = self.conns
+        cdef NativeConnections t = self.conns
         if c.long_in.n == 0:
             c.long_in_size = size
         if size != c.long_in_size or c.long_in.n + n > size or size > c.credit + HEADER_BYTES:
@@ -225,7 +225,7 @@ cdef class NativeRequests:
             kv_buf_free(&whole)
 
     cdef int on_requests(self, Conn *c, const Header *h, const uint8_t *p, size_t n) except -1:
-        cdef Conns t = self.conns
+        cdef NativeConnections t = self.conns
         cdef size_t at = 0
         cdef uint32_t i
         cdef const Item *item

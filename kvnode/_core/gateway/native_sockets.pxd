@@ -3,7 +3,7 @@
 
 from libc.stdint cimport int64_t, uint64_t
 
-from kvnode._core.gateway.memory_accounts cimport Accounts, Holder
+from kvnode._core.admission.memory_accounts cimport MemoryAccounts, Holder
 
 
 cdef class NativeSocket:
@@ -25,7 +25,7 @@ cdef class NativeSocket:
 
 
 cdef class NativeSockets:
-    cdef Accounts accounts
+    cdef MemoryAccounts accounts
     cdef object events
     cdef bint encrypted
     cdef dict open             # by descriptor

@@ -1,7 +1,7 @@
 from collections.abc import Callable, Iterable
 from typing import Final
 
-from kvnode._core.gateway.memory_accounts import Accounts
+from kvnode._core.admission.memory_accounts import MemoryAccounts
 
 class NativeSocket:
     def __init__(self, table: NativeSockets, fd: int) -> None: ...
@@ -10,7 +10,8 @@ class NativeSocket:
 class NativeSockets:
     silent: Final[set[NativeSocket]]
     def __init__(
-        self, accounts: Accounts, events: Callable[[], Iterable[tuple[int, bool]]], encrypted: bool
+        self, accounts: MemoryAccounts, events: Callable[[], Iterable[tuple[int, bool]]],
+        encrypted: bool,
     ) -> None: ...
     @property
     def count(self) -> int: ...

@@ -3,8 +3,8 @@
 
 libzmq accepts connections and buffers their messages in its own thread, without a limit in bytes.
 Its monitor names each connection's descriptor, and the kernel knows how much libzmq has read from
-it. The part that has not been delivered is charged to the client. Callers: conns, native_requests,
-server/gateway/native_port.
+it. The part that has not been delivered is charged to the client. Callers: native_connections,
+native_requests, server/gateway/native_port.
 
 Invariants:
   1. A descriptor is used only right after `poll`. libzmq reports a connection's end before it
@@ -133,7 +133,7 @@ cdef class NativeSocket:
 cdef class NativeSockets:
     """`events()` yields the new events of the ROUTER's monitor: (descriptor, whether it opened)."""
 
-    def __cinit__(self, Accounts accounts not None, events, bint encrypted):
+    def __cinit__(self, MemoryAccounts accounts not None, events, bint encrypted):
         self.accounts = accounts
         self.events = events
         self.encrypted = encrypted

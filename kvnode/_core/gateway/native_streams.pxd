@@ -4,14 +4,14 @@
 from libc.stdint cimport int64_t, uint8_t, uint32_t, uint64_t
 
 from kvnode._core.codec.native cimport Item
-from kvnode._core.gateway.native_connections cimport Conn, Conns
+from kvnode._core.gateway.native_connections cimport Conn, NativeConnections
 from kvnode._core.gateway.responses cimport ResponseWriter
-from kvnode._core.http2.python_calls cimport LocalClient, PyStreams
+from kvnode._core.http2.python_calls cimport LocalClient, PythonStreams
 
 
 cdef class NativeStreams(ResponseWriter):
-    cdef PyStreams streams
-    cdef Conns conns
+    cdef PythonStreams streams
+    cdef NativeConnections conns
     cdef dict paths            # the gRPC path of each streaming kind
     cdef dict open             # {connection key: {id: NativeStream}}
     cdef dict waiting          # {connection key: [NativeStream that found the connection full]}

@@ -6,8 +6,9 @@ implementation, limits and gate as a gRPC call. `native_requests` passes in the 
 When the streams are flushed, the call's messages become responses on the connection.
 
 Invariants:
-  1. A stream sends only while its connection has space (`Conns.stream_space`) and its own window is
-     open. Other output waits in its call, where it is bounded and delays no other stream.
+  1. A stream sends only while its connection has space (`NativeConnections.stream_space`) and its
+     own window is open. Other output waits in its call, where it is bounded and delays no other
+     stream.
   2. A message above PART_BYTES is sent in parts. Parts of different streams may interleave.
   3. Exactly one response, the last, has neither RESPONSE_MORE nor RESPONSE_PART.
 """
@@ -52,7 +53,7 @@ cdef class NativeStream(LocalClient):
         return 0
 
     cdef int drain(self, Stream *s) except -1:
-        cdef Conns conns = self.table.conns
+        cdef NativeConnections conns = self.table.conns
         cdef uint8_t *d
         cdef size_t n
         if not self.conn.used or key_of(self.conn) != self.key:
@@ -93,7 +94,7 @@ cdef class NativeStream(LocalClient):
 cdef class NativeStreams(ResponseWriter):
     """The streams of all connections. It is a ResponseWriter only so that it gets flushed."""
 
-    def __cinit__(self, PyStreams streams not None, Conns conns not None):
+    def __cinit__(self, PythonStreams streams not None, NativeConnections conns not None):
         self.streams = streams
         self.conns = conns
         self.paths = {int(k): row.rpc.encode() for k, row in REQUESTS.items() if row.streams}

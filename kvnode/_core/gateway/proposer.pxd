@@ -7,8 +7,8 @@ from libcpp.unordered_map cimport unordered_map
 from libcpp.vector cimport vector
 
 from kvnode._core.bytes.buf cimport kv_arena, kv_buf
-from kvnode._core.gateway.memory_accounts cimport Accounts, Account, Origin, Waiting
-from kvnode._core.gateway.admission cimport Admission
+from kvnode._core.admission.memory_accounts cimport MemoryAccounts, Account, Origin, Waiting
+from kvnode._core.admission.admission cimport Admission
 from kvnode._core.gateway.compaction_waiters cimport CompactionWaiters
 from kvnode._core.gateway.read_queue cimport ReadQueue
 from kvnode._core.gateway.responses cimport RequestHandle, ResponseWriter, ResponseWriters
@@ -36,7 +36,7 @@ cdef struct Proposal:
 cdef class Proposer:
     cdef:
         ResponseWriters writers
-        Accounts accounts
+        MemoryAccounts accounts
         ReadQueue queue
         Admission admission
         ResponseWriter own

@@ -2,7 +2,7 @@ from typing import Final
 
 from typing_extensions import Buffer
 
-from kvnode._core.gateway.admission import Admission
+from kvnode._core.admission.admission import Admission
 from kvnode._core.gateway.compaction_waiters import CompactionWaiters
 from kvnode._core.gateway.read_queue import ReadQueue
 from kvnode._core.gateway.responses import ResponseWriter, ResponseWriters

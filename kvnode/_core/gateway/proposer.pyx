@@ -244,7 +244,7 @@ cdef class Proposer:
 
         Returns whether any request was started.
         """
-        cdef Accounts accounts = self.accounts
+        cdef MemoryAccounts accounts = self.accounts
         cdef vector[Account *] todo, served
         cdef Waiting *w
         cdef int _

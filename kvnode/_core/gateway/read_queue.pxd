@@ -6,8 +6,8 @@ from libcpp.vector cimport vector
 
 from kvnode._core.bytes.buf cimport kv_buf
 from kvnode._core.codec.kv_messages cimport RangeReq, RespHeader
-from kvnode._core.gateway.memory_accounts cimport Accounts
-from kvnode._core.gateway.admission cimport Admission
+from kvnode._core.admission.memory_accounts cimport MemoryAccounts
+from kvnode._core.admission.admission cimport Admission
 from kvnode._core.gateway.long_reads cimport LongReads
 from kvnode._core.gateway.responses cimport RequestHandle, ResponseWriter, ResponseWriters
 from kvnode._core.mvcc.ranges cimport RangeReader
@@ -32,7 +32,7 @@ cdef cppclass ReadSet:
 cdef class ReadQueue:
     cdef:
         ResponseWriters writers
-        Accounts accounts
+        MemoryAccounts accounts
         Admission admission
         ReadSet waiting
         ReadSet arriving

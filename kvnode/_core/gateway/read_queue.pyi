@@ -1,4 +1,4 @@
-from kvnode._core.gateway.admission import Admission
+from kvnode._core.admission.admission import Admission
 from kvnode._core.gateway.responses import ResponseWriters
 from kvnode._core.mvcc.ranges import RangeReader
 

@@ -16,7 +16,7 @@ from libcpp.algorithm cimport swap
 
 from kvnode._core.bytes.buf cimport kv_buf_free, kv_buf_trim, kv_put_bytes, kv_slice
 from kvnode._core.codec.kv_messages cimport decode_range
-from kvnode._core.gateway.memory_accounts cimport Account
+from kvnode._core.admission.memory_accounts cimport Account
 from kvnode._core.gateway.long_reads cimport read_code, read_slice
 from kvnode._core.mvcc.ranges cimport (
     RANGE_MORE, RangeState, range_counts, range_free, range_init, reader_serve,

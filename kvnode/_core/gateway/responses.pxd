@@ -3,7 +3,7 @@
 from libc.stdint cimport uint8_t, uint32_t
 
 from kvnode._core.bytes.buf cimport kv_buf
-from kvnode._core.gateway.memory_accounts cimport Accounts, RequestHandle
+from kvnode._core.admission.memory_accounts cimport MemoryAccounts, RequestHandle
 from kvnode._core.http2.calls cimport Call, Calls
 
 
@@ -14,7 +14,7 @@ cdef inline Call call_of(const RequestHandle *ref) noexcept:
 
 cdef class ResponseWriter:
     cdef uint32_t number
-    cdef Accounts accounts
+    cdef MemoryAccounts accounts
     cdef Calls calls       # set if the requests are gRPC calls, which can be answered in chunks
 
     cdef inline RequestHandle handle(self, uint32_t conn, uint32_t generation, uint32_t id,
@@ -38,7 +38,7 @@ cdef class ResponseWriter:
 
 cdef class ResponseWriters:
     cdef list writers
-    cdef readonly Accounts accounts
+    cdef readonly MemoryAccounts accounts
 
     cdef inline ResponseWriter of(self, const RequestHandle *ref):
         return <ResponseWriter> self.writers[ref.writer]

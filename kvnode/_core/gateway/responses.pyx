@@ -42,8 +42,8 @@ cdef class ResponseWriter:
 cdef class ResponseWriters:
     """The writers of one gateway, by number, and the accounts of their clients."""
 
-    def __cinit__(self, Accounts accounts=None):
-        self.accounts = Accounts() if accounts is None else accounts
+    def __cinit__(self, MemoryAccounts accounts=None):
+        self.accounts = MemoryAccounts() if accounts is None else accounts
         self.writers = []
 
     def add(self, ResponseWriter writer not None) -> None:

@@ -25,7 +25,7 @@ from kvnode._core.bytes.slices cimport slice_of
 from kvnode._core.codec.watch_messages cimport (
     WATCH_CANCEL, WATCH_CREATE, WATCH_PROGRESS, WatchReq, decode_watch,
 )
-from kvnode._core.gateway.admission cimport Admission
+from kvnode._core.admission.admission cimport Admission
 from kvnode._core.http2.calls cimport Call, Calls, Methods
 from kvnode._core.mvcc.ranges cimport RangeReader
 from kvnode._core.shared.codes cimport CODE_MALFORMED, CODE_OK, CODE_TOO_MANY_REQUESTS
@@ -45,7 +45,7 @@ cdef bytes reason_of(int code):
     return f"rpc error: code = {name} desc = {text}".encode()
 
 
-cdef class Watches(Methods):
+cdef class WatchCalls(Methods):
     """The Watch streams of one gateway."""
 
     cdef readonly WatchHub hub

@@ -1,1 +1,1 @@
-"""gRPC over HTTP/2: connections, streams, calls."""
+"""gRPC over HTTP/2: connections, streams and calls. Python: api."""

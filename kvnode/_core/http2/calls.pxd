@@ -38,9 +38,9 @@ cpdef tuple status_of(int code)
 cdef class Calls:
     # Whether the stream still accepts messages.
     cdef bint alive(self, Call call) noexcept
-    # The number of the client's account (gateway/memory_accounts).
+    # The number of the client's account (admission/memory_accounts).
     cdef uint32_t account(self, Call call) noexcept
-    # The calling user (gateway/admission).
+    # The calling user (admission/admission).
     cdef uint32_t user(self, Call call) noexcept
     # Charges the client for n bytes that the method holds for this call. A negative n refunds.
     cdef void charge(self, Call call, int64_t n) noexcept

@@ -1,7 +1,7 @@
 """The two abstract classes that connect gRPC streams with the code that serves them.
 
-`h2.Http2` implements Calls. The KV, watch and lease services implement Methods, and so does the
-adapter for Python handlers. Everything runs on the gateway's event loop.
+`connection.Http2` implements Calls. The KV, watch and lease services implement Methods, and so does
+the adapter for Python handlers. Everything runs on the gateway's event loop.
 
 Invariants:
   1. After on_gone or finish, no upcall names that call again.

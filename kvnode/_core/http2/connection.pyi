@@ -2,12 +2,12 @@ import asyncio
 from collections.abc import Callable
 from typing import Final
 
-from kvnode._core.gateway.admission import Admission
-from kvnode._core.gateway.memory_accounts import Accounts
-from kvnode._core.http2.python_calls import PyStreams
+from kvnode._core.admission.admission import Admission
+from kvnode._core.admission.memory_accounts import MemoryAccounts
+from kvnode._core.http2.python_calls import PythonStreams
 from kvnode.base.sources import Peer
 
-class Http2(PyStreams):
+class Http2(PythonStreams):
     buffer: Final[bytearray]
     short_buffer: Final[memoryview]
     connections: Final[int]
@@ -17,7 +17,7 @@ class Http2(PyStreams):
     def __init__(
         self,
         *,
-        accounts: Accounts | None = None,
+        accounts: MemoryAccounts | None = None,
         admission: Admission | None = None,
         max_streams: int = 0xFFFFFFFF,
         max_message_bytes: int = 2 << 20,

@@ -37,13 +37,13 @@ from kvnode._core.bytes.buf cimport (
     kv_slice_cmp,
 )
 from kvnode._core.bytes.slices cimport bytes_of, slice_of
-from kvnode._core.gateway.memory_accounts cimport Account, Accounts, Holder
+from kvnode._core.admission.memory_accounts cimport Account, MemoryAccounts, Holder
 from kvnode._core.http2.calls cimport (
     GRPC_CODES, GRPC_DEADLINE_EXCEEDED, GRPC_INTERNAL, GRPC_INVALID_ARGUMENT,
     GRPC_UNIMPLEMENTED, GRPC_UNKNOWN,
 )
 from kvnode._core.http2.nghttp2 cimport *
-from kvnode._core.http2.python_calls cimport PyStreams
+from kvnode._core.http2.python_calls cimport PythonStreams
 from kvnode._core.http2.streams cimport (
     RESERVE_BYTES, Route, Stream, add_metadata, equals, is_open, metadata_of, missing_input,
 )
@@ -297,7 +297,7 @@ cdef bint is_base64(kv_slice text) noexcept:
     return True
 
 
-cdef class Http2(PyStreams):
+cdef class Http2(PythonStreams):
     """All HTTP/2 connections of a gateway."""
 
     cdef dict conns                    # the open Connections, as keys
@@ -768,7 +768,7 @@ cdef class Connection:
 
     cdef void reserve(self) noexcept:
         """Reserves the messages of the oldest waiting streams, and sets the others' windows."""
-        cdef Accounts accounts = self.http2.accounts
+        cdef MemoryAccounts accounts = self.http2.accounts
         cdef int64_t most = 0 if accounts.congested() else accounts.one_max // 4
         cdef bint backlog = (not self.account.waiting.empty()
                              and self.account.in_bytes > accounts.one_max // 4)

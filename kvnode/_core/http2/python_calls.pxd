@@ -3,17 +3,17 @@
 
 from libc.stdint cimport uint8_t, uint32_t
 
-from kvnode._core.gateway.memory_accounts cimport Account
+from kvnode._core.admission.memory_accounts cimport Account
 from kvnode._core.http2.calls cimport Call
 from kvnode._core.http2.streams cimport Stream, Streams
 
 
 cdef class LocalClient:
-    cdef PyStreams streams
+    cdef PythonStreams streams
     cdef Call call
     cdef size_t left           # unread bytes of the current response message
 
-    cdef Stream *start(self, PyStreams streams, bytes path, Account *account) except? NULL
+    cdef Stream *start(self, PythonStreams streams, bytes path, Account *account) except? NULL
     cdef int feed(self, Stream *s, const uint8_t *p, size_t n) except -1
     cdef int drain(self, Stream *s) except -1
     cdef size_t next_chunk(self, Stream *s, size_t most) noexcept
@@ -21,7 +21,7 @@ cdef class LocalClient:
     cdef int release(self) except -1
 
 
-cdef class PyStreams(Streams):
+cdef class PythonStreams(Streams):
     cdef dict local_clients    # by stream number
 
     cdef int drain_local(self, Stream *s) except -1

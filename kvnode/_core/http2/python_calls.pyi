@@ -5,7 +5,7 @@ from kvnode._core.http2.calls import Methods
 from kvnode._core.http2.streams import Streams
 from kvnode.base.sources import Peer
 
-class PyCall:
+class PythonCall:
     path: Final[str]
     done: Final[bool]
     on_message: Callable[[bytes], object] | None
@@ -21,9 +21,9 @@ class PyCall:
     def send(self, message: bytes) -> None: ...
     def finish(self, status: int = 0, text: str = "") -> None: ...
 
-class PyMethod(Methods):
+class PythonMethod(Methods):
     def __init__(
-        self, streams: Streams, path: str, handler: Callable[[PyCall], object]
+        self, streams: Streams, path: str, handler: Callable[[PythonCall], object]
     ) -> None: ...
 
 class LocalClient: ...
@@ -39,11 +39,11 @@ class LocalCall(LocalClient):
     def resume(self) -> None: ...
     def run(self, callback: Callable[..., object], *arguments: object) -> None: ...
 
-class PyStreams(Streams):
+class PythonStreams(Streams):
     def route_python(
         self,
         path: str,
-        handler: Callable[[PyCall], object],
+        handler: Callable[[PythonCall], object],
         client_streams: bool = False,
         server_streams: bool = False,
     ) -> None: ...

@@ -1,5 +1,5 @@
 # distutils: language = c++
-"""Calls that Python serves (PyCall) and calls that Python makes inside the process (LocalCall).
+"""Calls that Python serves (PythonCall) and calls that Python makes inside the process (LocalCall).
 
 This is the middle layer of the gRPC server. `route_python` assigns a Python handler to a method.
 `open_local` calls any routed method without a connection, as the JSON gateway does.
@@ -16,7 +16,7 @@ from cpython.bytes cimport PyBytes_FromStringAndSize
 
 from kvnode._core.bytes.buf cimport kv_load_be32, kv_put_bytes
 from kvnode._core.bytes.slices cimport slice_of
-from kvnode._core.gateway.memory_accounts cimport Holder
+from kvnode._core.admission.memory_accounts cimport Holder
 from kvnode._core.http2.calls cimport GRPC_INTERNAL, GRPC_RESOURCE_EXHAUSTED, PREFIX_BYTES, Methods
 from kvnode._core.http2.streams cimport metadata_of, write_prefix
 
@@ -46,10 +46,10 @@ cdef dict decode_metadata(list pairs):
     return metadata
 
 
-cdef class PyCall:
+cdef class PythonCall:
     """One call of a method that Python serves. The handler sets the `on_*` callbacks."""
 
-    cdef PyMethod method
+    cdef PythonMethod method
     cdef Call call
     cdef readonly str path
     cdef readonly bint done
@@ -66,7 +66,7 @@ cdef class PyCall:
 
     @property
     def user(self) -> int:
-        """The calling user (gateway/admission), or 0 for an anonymous call."""
+        """The calling user (admission/admission), or 0 for an anonymous call."""
         return self.method.streams.user(self.call)
 
     @property
@@ -77,7 +77,8 @@ cdef class PyCall:
             return None
         if s.conn != NULL:
             return (<object> s.conn).peer
-        return getattr((<PyStreams> self.method.streams).local_clients[s.call.number], "peer", None)
+        client = (<PythonStreams> self.method.streams).local_clients[s.call.number]
+        return getattr(client, "peer", None)
 
     def send_window(self) -> int:
         """Returns the bytes that the call can still accept. If <= 0, wait for on_writable."""
@@ -111,7 +112,7 @@ cdef class PyCall:
         return 0
 
 
-cdef class PyMethod(Methods):
+cdef class PythonMethod(Methods):
     """Adapts the upcalls of one method to its Python handler."""
 
     cdef Streams streams
@@ -126,7 +127,7 @@ cdef class PyMethod(Methods):
         self.calls = {}
 
     cdef int on_open(self, Call call, int method) except -1:
-        cdef PyCall c = PyCall()
+        cdef PythonCall c = PythonCall()
         c.method = self
         c.call = call
         c.path = self.path
@@ -135,7 +136,7 @@ cdef class PyMethod(Methods):
         return c.run(self.handler, (c,))
 
     cdef int on_message(self, Call call, int method, const uint8_t *p, size_t n) except -1:
-        cdef PyCall c = self.calls.get(call.number)
+        cdef PythonCall c = self.calls.get(call.number)
         cdef Stream *s = self.streams.find(call)
         if c is None or s == NULL:
             return 0
@@ -146,25 +147,25 @@ cdef class PyMethod(Methods):
         return c.run(c.on_message, (p[:n],))
 
     cdef int on_half_close(self, Call call, int method) except -1:
-        cdef PyCall c = self.calls.get(call.number)
+        cdef PythonCall c = self.calls.get(call.number)
         return 0 if c is None else c.run(c.on_half_close)
 
     cdef int on_gone(self, Call call, int method) except -1:
-        cdef PyCall c = self.calls.pop(call.number, None)
+        cdef PythonCall c = self.calls.pop(call.number, None)
         if c is not None:
             c.run(c.on_gone)
             c.end()
         return 0
 
     cdef int on_space(self, Call call, int method) except -1:
-        cdef PyCall c = self.calls.get(call.number)
+        cdef PythonCall c = self.calls.get(call.number)
         return 0 if c is None else c.run(c.on_writable)
 
 
 cdef class LocalClient:
     """The abstract client side of a call made inside the process."""
 
-    cdef Stream *start(self, PyStreams streams, bytes path, Account *account) except? NULL:
+    cdef Stream *start(self, PythonStreams streams, bytes path, Account *account) except? NULL:
         """Returns a new stream to pass to `open_call`, or NULL if the path was refused."""
         cdef Stream *s = streams.new_stream(account)
         account.refs += 1
@@ -298,7 +299,7 @@ cdef class LocalCall(LocalClient):
             self.cancel()
 
 
-cdef class PyStreams(Streams):
+cdef class PythonStreams(Streams):
     """Streams that also support Python handlers and local calls."""
 
     def __cinit__(self, **_):
@@ -306,9 +307,9 @@ cdef class PyStreams(Streams):
 
     def route_python(self, str path not None, handler, bint client_streams=False,
                      bint server_streams=False) -> None:
-        """Calls `handler(PyCall)` whenever the headers of a call to `path` have arrived."""
-        self.route(path.encode(), PyMethod(self, path, handler), 0, client_streams, server_streams,
-                   metadata=True)
+        """Calls `handler(PythonCall)` whenever the headers of a call to `path` have arrived."""
+        self.route(path.encode(), PythonMethod(self, path, handler), 0, client_streams,
+                   server_streams, metadata=True)
 
     def open_local(self, str path not None, on_message, on_end, dict metadata=None,
                    uint32_t user=0, peer=None) -> LocalCall:

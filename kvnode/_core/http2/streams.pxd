@@ -7,29 +7,17 @@ from libcpp.deque cimport deque
 from libcpp.vector cimport vector
 
 from kvnode._core.bytes.buf cimport kv_buf, kv_slice
-from kvnode._core.gateway.memory_accounts cimport Account, Accounts
-from kvnode._core.gateway.admission cimport Admission
-from kvnode._core.http2.calls cimport GRPC_CODES, Call, Calls, Methods, Shared
+from kvnode._core.admission.memory_accounts cimport Account, MemoryAccounts
+from kvnode._core.admission.admission cimport Admission
+from kvnode._core.http2.calls cimport Call, Calls, Methods, Shared
 
 cdef enum:
-    BUCKETS = 11
     RESERVE_BYTES = 32768
 
 # A run of a stream's output.
 cdef struct Segment:
     Shared *shared             # NULL: the bytes are the next ones in Stream.out
     size_t n                   # bytes left to send
-
-# The metrics of a method. The fields are keys of `Streams.counters`.
-cdef struct Counts:
-    uint64_t started
-    uint64_t received
-    uint64_t received_bytes
-    uint64_t sent
-    uint64_t sent_bytes
-    uint64_t handled[GRPC_CODES]
-    uint64_t seconds[BUCKETS + 1]
-    double seconds_sum
 
 cdef struct Route:
     void *methods              # a Methods; Streams.referenced keeps it alive
@@ -41,13 +29,13 @@ cdef struct Route:
     bint always_open           # exempt from close_calls
     int need                   # the permission that it requires: NEED_* of codes.pxd
     bint raw                   # for web requests, whose bodies are not gRPC messages
-    Counts counts
+    size_t series              # in the metrics of RPCs
     uint64_t large_bytes       # the size that its messages may have despite max_message_bytes
 
 # The part of a stream that is zeroed between calls.
 cdef cppclass CallState:
     Route *route               # NULL if the path is unknown
-    void *conn                 # the h2.Connection; NULL for a local call
+    void *conn                 # the Connection; NULL for a local call
     int32_t id                 # the HTTP/2 stream id
     Account *account
     int64_t charged            # bytes charged to the account besides input and output
@@ -120,7 +108,7 @@ cdef class Streams(Calls):
     cdef dict route_indexes                   # by path
     cdef Route *web_route
     cdef list referenced
-    cdef readonly Accounts accounts
+    cdef readonly MemoryAccounts accounts
     cdef readonly Admission admission
     cdef bint starved                         # a stream was limited because the gateway is crowded
     cdef readonly uint64_t max_message_bytes

@@ -1,19 +1,19 @@
 from collections.abc import Callable, Iterable
-from typing import Any, Final
+from typing import Final
 
-from kvnode._core.gateway.admission import Admission
-from kvnode._core.gateway.memory_accounts import Accounts
+from kvnode._core.admission.admission import Admission
+from kvnode._core.admission.memory_accounts import MemoryAccounts
 from kvnode._core.http2.calls import Calls, Methods
 
 class Streams(Calls):
-    accounts: Final[Accounts]
+    accounts: Final[MemoryAccounts]
     admission: Final[Admission]
     max_message_bytes: Final[int]
     leader: Final[bool]
     on_work: Callable[[], object] | None
     on_parked: Callable[[int, int], object] | None
     def __init__(
-        self, *, accounts: Accounts | None = None, admission: Admission | None = None,
+        self, *, accounts: MemoryAccounts | None = None, admission: Admission | None = None,
         max_message_bytes: int = ...,
     ) -> None: ...
     @property
@@ -27,7 +27,6 @@ class Streams(Calls):
         server_streams: bool = False,
         metadata: bool = False,
     ) -> None: ...
-    def counters(self) -> dict[str, dict[str, Any]]: ...
     def set_leader(self, has: bool, end_streams: bool = True) -> None: ...
     def end_streams(self, status: int, text: str) -> None: ...
     def keep_open(self, paths: Iterable[str]) -> None: ...

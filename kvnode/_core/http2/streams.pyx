@@ -1,8 +1,8 @@
 # distutils: language = c++
 """The table of gRPC streams: routes, buffered input and output, deadlines and metrics.
 
-This is the lowest layer of the gRPC server. It deals in messages and statuses. `h2` carries them
-over HTTP/2, and `python_calls` within the process. It is not thread-safe.
+This is the lowest layer of the gRPC server. It deals in messages and statuses. `connection` carries
+them over HTTP/2, and `python_calls` within the process. It is not thread-safe.
 
 A message starts with a 5-byte prefix: u8 compressed, u32 big-endian length.
     00 00 00 00 02 08 01        the message 08 01
@@ -29,14 +29,15 @@ from kvnode._core.bytes.buf cimport (
     kv_put_u32, kv_store_be32,
 )
 from kvnode._core.bytes.slices cimport bytes_of, slice_of
-from kvnode._core.gateway.admission cimport is_unresolved
+from kvnode._core.admission.admission cimport is_unresolved
 from kvnode._core.http2.calls cimport (
-    GRPC_CANCELLED, GRPC_DEADLINE_EXCEEDED, GRPC_INTERNAL, GRPC_RESOURCE_EXHAUSTED,
+    GRPC_CANCELLED, GRPC_CODES, GRPC_DEADLINE_EXCEEDED, GRPC_INTERNAL, GRPC_RESOURCE_EXHAUSTED,
     GRPC_UNAVAILABLE, GRPC_UNIMPLEMENTED, GRPC_UNKNOWN, PREFIX_BYTES, shared_drop, status_of,
 )
 from kvnode._core.shared.codes cimport NEED_NOTHING
-from kvnode._core.shared.meters cimport meter_now_ns
+from kvnode._core.shared.meters cimport Counter, Histogram, meter_now_ns
 
+from kvnode._core.shared import metrics
 from kvnode.base.codes import NEEDS, Need
 
 cdef enum:
@@ -48,15 +49,13 @@ cdef enum:
     PARKED_BYTES = 64              # the cost of a parked message besides its bytes
     SLOW_MAX = 64
 
-CODE_NAMES = (
-    "OK", "Canceled", "Unknown", "InvalidArgument", "DeadlineExceeded", "NotFound",
-    "AlreadyExists", "PermissionDenied", "ResourceExhausted", "FailedPrecondition", "Aborted",
-    "OutOfRange", "Unimplemented", "Internal", "Unavailable", "DataLoss", "Unauthenticated",
-)
-"""gRPC's codes by number, as etcd's metrics spell them."""
-
-# The upper bounds of the histogram of handling times.
-cdef uint64_t[BUCKETS] BUCKET_MS = [5, 10, 25, 50, 100, 250, 500, 1000, 2500, 5000, 10000]
+cdef Counter RPCS_STARTED = metrics.RPCS_STARTED
+cdef Counter RPCS_HANDLED = metrics.RPCS_HANDLED
+cdef Counter MESSAGES_RECEIVED = metrics.MESSAGES_RECEIVED
+cdef Counter MESSAGES_SENT = metrics.MESSAGES_SENT
+cdef Counter GRPC_RECEIVED_BYTES = metrics.GRPC_RECEIVED_BYTES
+cdef Counter GRPC_SENT_BYTES = metrics.GRPC_SENT_BYTES
+cdef Histogram RPC_TIME = metrics.RPC_TIME
 
 
 cdef inline uint64_t framed_size(const uint8_t *p, size_t n) noexcept:
@@ -81,8 +80,8 @@ cdef int write_prefix(uint8_t *d, uint64_t n) except -1:
 
 cdef inline int frame_response(Stream *s, uint8_t *d, uint64_t n) except -1:
     """Writes the prefix of a response message of n bytes, and counts the message."""
-    s.route.counts.sent += 1
-    s.route.counts.sent_bytes += n
+    MESSAGES_SENT.add(1, s.route.series)
+    GRPC_SENT_BYTES.add(n)
     return write_prefix(d, n)
 
 
@@ -140,9 +139,9 @@ cdef list metadata_of(Stream *s):
 cdef class Streams(Calls):
     """The streams of a gateway. `on_work` is called when a flush is needed."""
 
-    def __cinit__(self, *, Accounts accounts=None, Admission admission=None,
+    def __cinit__(self, *, MemoryAccounts accounts=None, Admission admission=None,
                   uint64_t max_message_bytes=2 << 20, **_):
-        self.accounts = Accounts() if accounts is None else accounts
+        self.accounts = MemoryAccounts() if accounts is None else accounts
         self.admission = Admission() if admission is None else admission
         self.max_message_bytes = max_message_bytes
         self.leader = True
@@ -187,25 +186,12 @@ cdef class Streams(Calls):
         self.referenced += [path, methods]
         r.path = <void *> path
         r.methods = <void *> methods
+        r.series = metrics.RPC_SERIES.get(path, metrics.NO_RPC)
         return r
 
     cdef Route *find_route(self, bytes path) except? NULL:
         index = self.route_indexes.get(path)
         return &self.routes[<size_t> index] if index is not None else <Route *> NULL
-
-    def counters(self) -> dict:
-        """Returns the metrics of each method by path: its type and the fields of `Counts`."""
-        cdef Route *r
-        cdef dict counts
-        out = {}
-        for path in self.route_indexes:
-            r = self.find_route(path)
-            counts = r.counts
-            counts["handled"] = dict(zip(CODE_NAMES, counts["handled"]))
-            counts["type"] = ("unary", "server_stream", "client_stream", "bidi_stream")[
-                r.server_streams + 2 * r.client_streams]
-            out[path.decode()] = counts
-        return out
 
     def set_leader(self, bint has, bint end_streams=True) -> None:
         """Records whether this member knows a leader.
@@ -319,7 +305,7 @@ cdef class Streams(Calls):
 
     cdef int open_call(self, Stream *s) except -1:
         """Starts a call whose headers are complete and whose route is known."""
-        s.route.counts.started += 1
+        RPCS_STARTED.add(1, s.route.series)
         s.opened = True
         if s.name != NULL and not s.has_token and len(<bytes> s.name):
             s.user = self.admission.identify(b"", <bytes> s.name)
@@ -408,8 +394,8 @@ cdef class Streams(Calls):
     cdef int deliver(self, Stream *s, const uint8_t *p, size_t n) except -1:
         """Strips the prefix of a complete message, decompresses it and hands it over."""
         cdef bytes message
-        s.route.counts.received += 1
-        s.route.counts.received_bytes += n - PREFIX_BYTES
+        MESSAGES_RECEIVED.add(1, s.route.series)
+        GRPC_RECEIVED_BYTES.add(n - PREFIX_BYTES)
         if p[0] == 0:
             return self.hand_over(s, p + PREFIX_BYTES, n - PREFIX_BYTES)
         if p[0] != 1:
@@ -724,16 +710,13 @@ cdef class Streams(Calls):
     cdef int count_end(self, Stream *s, int status) except -1:
         cdef Route *r = s.route
         cdef uint64_t us = self.now() - s.started_us
-        cdef int bucket = 0
         if 0 < self.slow_us < us and not (r.client_streams or r.server_streams):
             if self.slow_count < SLOW_MAX:
                 self.slow_calls.append((<str> r.path, us, status))
             self.slow_count += 1
-        r.counts.handled[status if 0 <= status < GRPC_CODES else GRPC_UNKNOWN] += 1
-        r.counts.seconds_sum += us / 1e6
-        while bucket < BUCKETS and us > 1000 * BUCKET_MS[bucket]:
-            bucket += 1
-        r.counts.seconds[bucket] += 1
+        RPCS_HANDLED.add(
+            1, r.series * GRPC_CODES + (status if 0 <= status < GRPC_CODES else GRPC_UNKNOWN))
+        RPC_TIME.observe(us, 1, r.series)
         return 0
 
     def set_slow(self, uint64_t us) -> None:

@@ -1,8 +1,8 @@
 """Leases in the state machine: their records and attached keys; grant, revoke and checkpoint.
 
 requests.pyx executes the requests, lease_calls.pyx and lease_clock.pyx read leases, and writer.pyx
-attaches keys (lease_keys.pxd). There is no clock here. A lease ends when its revoke is applied, and
-its remaining time is the one from its last checkpoint.
+attaches keys (mvcc/lease_keys.pxd). There is no clock here. A lease ends when its revoke is
+applied, and its remaining time is the one from its last checkpoint.
 
 TREE_LEASES: key lease id, u64 BE (an int64 as its bits). Value:
 
@@ -29,7 +29,7 @@ from kvnode._core.bytes.buf cimport (
 )
 from kvnode._core.bytes.crc cimport kv_crc32c, kv_crc_init
 from kvnode._core.codec.lease_messages cimport LeaseCheckpoint, next_checkpoint
-from kvnode._core.lease.lease_keys cimport LEASE_KEY_BYTES, lease_entry
+from kvnode._core.mvcc.lease_keys cimport LEASE_KEY_BYTES, lease_entry
 from kvnode._core.mvcc.records cimport (
     REC_CORRUPT, REC_NOMEM, REC_OK, REC_TOMBSTONE, Record, check_memory, exists, id_key, key_of_kv,
     must, read_head, required,

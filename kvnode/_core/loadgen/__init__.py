@@ -1,1 +1,1 @@
-"""The work of `kvnode bench` for each request. kvnode/loadgen plans and reports it."""
+"""The work of `kvnode bench` for each request. Python: loadgen."""

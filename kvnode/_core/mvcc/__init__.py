@@ -1,1 +1,1 @@
-"""Keys with their revisions: the key index, records, ranges, transactions, freeing."""
+"""Keys with their revisions: index, records, ranges, transactions. Python: none."""

@@ -32,7 +32,7 @@ from kvnode._core.bytes.crc cimport kv_crc32c, kv_crc_init
 from kvnode._core.codec.kv_messages cimport (
     KeyValue, add_prev_kv, decode_kv, put_delete_response, put_put_response,
 )
-from kvnode._core.lease.lease_keys cimport lease_attach, lease_detach
+from kvnode._core.mvcc.lease_keys cimport lease_attach, lease_detach
 from kvnode._core.mvcc.counts cimport (
     Position, Tally, counter_add, counter_flush, counter_free, counter_init,
 )

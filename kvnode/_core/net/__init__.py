@@ -1,1 +1,1 @@
-"""The compiled event loop and the links between processes and members."""
+"""The event loop, and the links between processes and members. Python: net."""

@@ -38,7 +38,7 @@ class Incoming(NamedTuple):
     sender: int
     kind: int
     payload: bytes
-    route: bytes          # identifies the connection, for `PeerNet.reply`
+    route: bytes          # identifies the connection, for `PeerSockets.reply`
 
 
 class Header(NamedTuple):

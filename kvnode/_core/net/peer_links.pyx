@@ -1,4 +1,4 @@
-"""The per-frame work of `net/peer_sockets.PeerNet`: choosing the socket and caching headers.
+"""The per-frame work of `net/peer_sockets.PeerSockets`: choosing the socket and caching headers.
 
 The subclass owns the sockets and documents the invariants. It provides `header_of`, `send_large`,
 `join`, `check`, `on_monitor` and `on_wake` for the rare cases. It may register one descriptor of

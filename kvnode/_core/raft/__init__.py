@@ -1,1 +1,1 @@
-"""Raft's value types, and the compiled part that every entry passes through."""
+"""Raft's value types, and the part that every entry passes through. Python: raft."""

@@ -1,1 +1,1 @@
-"""Memory that the processes of a node share, and the codes that all modules use."""
+"""Codes, and the counters and metrics that processes share. Python: base, api/metrics.py."""

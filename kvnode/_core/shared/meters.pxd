@@ -3,6 +3,10 @@
 cimport cython
 from libc.stdint cimport uint64_t
 
+cdef enum:
+    BOUNDS_MAX = 32
+
+
 cdef class Metric:
     cdef readonly str kind, name, help
 
@@ -28,7 +32,7 @@ cdef class Gauge(Meter):
 
 @cython.final
 cdef class Histogram(Meter):
-    cdef uint64_t first_bound
+    cdef uint64_t limits[BOUNDS_MAX]      # the upper bounds, in the unit of the values
     cpdef void observe(self, uint64_t value, uint64_t times=*, size_t series=*) noexcept nogil
 
 

@@ -1,4 +1,4 @@
-from collections.abc import Collection, Iterable, Mapping
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from typing import final
 
 SUPERVISOR: int
@@ -21,7 +21,7 @@ class Metric:
 class Meter(Metric):
     def __init__(
         self, kind: str, name: str, help: str, width: int, labels: Iterable[Mapping[str, str]],
-        peer_label: str, unit: float,
+        peer_label: str, unit: float, series_count: int,
     ) -> None: ...
     @property
     def labels(self) -> tuple[Mapping[str, str], ...]: ...
@@ -35,7 +35,7 @@ class Meter(Metric):
 class Counter(Meter):
     def __init__(
         self, name: str, help: str, *, labels: Iterable[Mapping[str, str]] = (),
-        peer_label: str = "", unit: float = 1, kind: str = "counter",
+        peer_label: str = "", unit: float = 1, kind: str = "counter", series_count: int = 1,
     ) -> None: ...
     def add(self, n: int = 1, series: int = 0) -> None: ...
 
@@ -50,8 +50,9 @@ class Gauge(Meter):
 @final
 class Histogram(Meter):
     def __init__(
-        self, name: str, help: str, first: float, buckets: int, *,
+        self, name: str, help: str, bounds: Sequence[float], *,
         labels: Iterable[Mapping[str, str]] = (), peer_label: str = "", unit: float = 1e9,
+        series_count: int = 1,
     ) -> None: ...
     @property
     def bounds(self) -> list[float]: ...

@@ -50,7 +50,7 @@ cdef enum:
     PEER_SERIES = 16              # peers without a series of their own share the last one
     GAUGES_AT = 32
     TOTALS_AT = 512
-    REGION_CELLS = 4096
+    REGION_CELLS = 8192
 
 cdef uint64_t MAGIC = 0x323053524554454D
 
@@ -90,16 +90,17 @@ cdef class Meter(Metric):
     """A metric whose values are counted in the regions, as whole numbers.
 
     It has one series, or one for each dictionary in `labels`, or one for each peer, whose id goes
-    into the label `peer_label`. /metrics divides the values by `unit`.
+    into the label `peer_label`, or `series_count` series that api/metrics labels itself. /metrics
+    divides the values by `unit`.
     """
 
     def __init__(self, str kind, str name, str help, size_t width, labels, str peer_label,
-                 double unit):
+                 double unit, size_t series_count):
         global gauges_end, totals_end
         Metric.__init__(self, kind, name, help)
         self.labels, self.peer_label, self.unit = tuple(labels), peer_label, unit
         self.width = width
-        self.series_count = PEER_SERIES if peer_label else max(len(self.labels), 1)
+        self.series_count = PEER_SERIES if peer_label else len(self.labels) or series_count
         if isinstance(self, Gauge):
             self.first_cell = gauges_end
             gauges_end += width * self.series_count
@@ -125,8 +126,8 @@ cdef class Counter(Meter):
     """A total that survives the restart of a process."""
 
     def __init__(self, str name, str help, *, labels=(), str peer_label="", double unit=1,
-                 str kind="counter"):
-        Meter.__init__(self, kind, name, help, 1, labels, peer_label, unit)
+                 str kind="counter", size_t series_count=1):
+        Meter.__init__(self, kind, name, help, 1, labels, peer_label, unit, series_count)
 
     cpdef void add(self, uint64_t n=1, size_t series=0) noexcept nogil:
         kv_meter_add(cells_of(self, own, series), n)
@@ -137,7 +138,7 @@ cdef class Gauge(Meter):
     """A current value. It is 0 again after the restart of its process."""
 
     def __init__(self, str name, str help, *, labels=(), str peer_label=""):
-        Meter.__init__(self, "gauge", name, help, 1, labels, peer_label, 1)
+        Meter.__init__(self, "gauge", name, help, 1, labels, peer_label, 1, 1)
 
     cpdef void set(self, uint64_t value, size_t series=0) noexcept nogil:
         kv_meter_store(cells_of(self, own, series), value)
@@ -145,28 +146,29 @@ cdef class Gauge(Meter):
 
 @cython.final
 cdef class Histogram(Meter):
-    """A distribution with `buckets` upper bounds. They start at `first`, and each one doubles.
+    """A distribution with rising upper `bounds`.
 
-    `first` is in the unit of /metrics. By default that is seconds, and values are nanoseconds.
+    They are in the unit of /metrics. By default that is seconds, and values are nanoseconds.
     """
 
-    def __init__(self, str name, str help, double first, size_t buckets, *, labels=(),
-                 str peer_label="", double unit=1e9):
-        Meter.__init__(self, "histogram", name, help, buckets + 2, labels, peer_label, unit)
-        self.first_bound = round(first * unit)
+    def __init__(self, str name, str help, bounds, *, labels=(), str peer_label="",
+                 double unit=1e9, size_t series_count=1):
+        assert len(bounds) <= BOUNDS_MAX
+        Meter.__init__(self, "histogram", name, help, len(bounds) + 2, labels, peer_label, unit,
+                       series_count)
+        for i, bound in enumerate(bounds):
+            self.limits[i] = round(bound * unit)
 
     @property
     def bounds(self) -> list:
         """The upper bounds, in the unit of /metrics."""
-        return [(self.first_bound << i) / self.unit for i in range(self.width - 2)]
+        return [self.limits[i] / self.unit for i in range(self.width - 2)]
 
     cpdef void observe(self, uint64_t value, uint64_t times=1, size_t series=0) noexcept nogil:
         """Records `times` observations of `value` each."""
         cdef uint64_t *cells = cells_of(self, own, series)
-        cdef uint64_t bound = self.first_bound
         cdef size_t i = 0
-        while i < self.width - 2 and value > bound:
-            bound <<= 1
+        while i < self.width - 2 and value > self.limits[i]:
             i += 1
         kv_meter_add(cells + i, times)
         kv_meter_add(cells + self.width - 1, value * times)

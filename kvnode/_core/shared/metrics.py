@@ -29,7 +29,7 @@ latency histograms don't need --metrics=extensive, because an alert in etcd's mi
 
 from kvnode._core.shared.meters import TABLE as TABLE
 from kvnode._core.shared.meters import Counter, Gauge, Histogram, Metric
-from kvnode.base.codes import STATUS, Code
+from kvnode.base.codes import NEEDS, STATUS, Code
 
 OPERATIONS = (
     "Put", "DeleteRange", "Txn", "Compaction", "LeaseGrant", "LeaseRevoke", "Alarm", "Range",
@@ -43,7 +43,23 @@ PROBES = (
     ("readyz", "non_learner"),
 )
 """The page and the name of each health check."""
+RPC_SERIES = {path: series for series, path in enumerate(NEEDS)}
+"""The series of each RPC in the gRPC metrics, by path."""
+NO_RPC = len(RPC_SERIES)
+"""The series that is never reported. Web requests count in it."""
+GRPC_CODE_NAMES = (
+    "OK", "Canceled", "Unknown", "InvalidArgument", "DeadlineExceeded", "NotFound",
+    "AlreadyExists", "PermissionDenied", "ResourceExhausted", "FailedPrecondition", "Aborted",
+    "OutOfRange", "Unimplemented", "Internal", "Unavailable", "DataLoss", "Unauthenticated",
+)
+"""gRPC's codes by number, as etcd's metrics spell them."""
 _SUCCESS = ("true", "false")
+
+
+def doubling(first: float, count: int) -> list[float]:
+    """Returns `count` bounds of a histogram. Each is twice the one before."""
+    return [first * 2**step for step in range(count)]
+
 
 # --- the member -----------------------------------------------------------------------------------
 
@@ -117,16 +133,16 @@ SLOW_READ_INDEXES = Counter("etcd_server_slow_read_indexes_total", "Read barrier
 READ_INDEXES_FAILED = Counter(
     "etcd_server_read_indexes_failed_total", "Read barriers that failed for lack of a leader.")
 WAL_FSYNC_TIME = Histogram(
-    "etcd_disk_wal_fsync_duration_seconds", "Time to sync the log.", first=0.001, buckets=14)
+    "etcd_disk_wal_fsync_duration_seconds", "Time to sync the log.", doubling(0.001, 14))
 WAL_WRITE_TIME = Histogram(
-    "etcd_disk_wal_write_duration_seconds", "Time to write to the log.", first=0.001, buckets=14)
+    "etcd_disk_wal_write_duration_seconds", "Time to write to the log.", doubling(0.001, 14))
 WAL_BYTES = Counter("etcd_disk_wal_write_bytes_total", "Bytes written to the log.", kind="gauge")
 SNAPSHOT_SYNC_TIME = Histogram(
     "etcd_snap_db_fsync_duration_seconds", "Time to sync a received snapshot.",
-    first=0.001, buckets=14)
+    doubling(0.001, 14))
 SNAPSHOT_SAVE_TIME = Histogram(
     "etcd_snap_db_save_total_duration_seconds", "Time to receive and verify a snapshot.",
-    first=0.1, buckets=10)
+    doubling(0.1, 10))
 LEASES_RENEWED = Metric("counter", "etcd_debugging_lease_renewed_total", "Lease renewals.")
 LEASES_EXPIRED = Metric("counter", "etcd_debugging_server_lease_expired_total", "Expired leases.")
 QUARANTINES = Counter("kvnode_quarantines_total", "Times this member entered quarantine.")
@@ -148,7 +164,7 @@ PEER_SEND_FAILURES = Counter(
     "etcd_network_peer_sent_failures_total", "Outgoing messages dropped.", peer_label="To")
 PEER_ROUND_TRIP_TIME = Histogram(
     "etcd_network_peer_round_trip_time_seconds", "Round-trip time to a member.",
-    first=0.0001, buckets=16, peer_label="To")
+    doubling(0.0001, 16), peer_label="To")
 SNAPSHOTS_SENT = Counter(
     "etcd_network_snapshot_send_success", "Snapshots delivered to a member.", peer_label="To")
 SNAPSHOT_SEND_FAILURES = Counter(
@@ -157,7 +173,7 @@ SNAPSHOT_SENDING = Gauge(
     "etcd_network_snapshot_send_inflights_total", "1 while sending a snapshot.", peer_label="To")
 SNAPSHOT_SEND_TIME = Histogram(
     "etcd_network_snapshot_send_total_duration_seconds", "Snapshot send time.",
-    first=0.1, buckets=10, peer_label="To")
+    doubling(0.1, 10), peer_label="To")
 PEER_RECEIVED_BYTES = Counter(
     "etcd_network_peer_received_bytes_total", "Bytes received from a member.", peer_label="From")
 PEER_RECEIVE_FAILURES = Counter(
@@ -173,7 +189,7 @@ SNAPSHOT_RECEIVING = Gauge(
     peer_label="From")
 SNAPSHOT_RECEIVE_TIME = Histogram(
     "etcd_network_snapshot_receive_total_duration_seconds",
-    "Time to receive a snapshot and make it durable.", first=0.1, buckets=10, peer_label="From")
+    "Time to receive a snapshot and make it durable.", doubling(0.1, 10), peer_label="From")
 
 # --- the applier ----------------------------------------------------------------------------------
 
@@ -186,39 +202,39 @@ REVISION = Gauge("etcd_debugging_mvcc_current_revision", "The current revision."
 COMPACT_REVISION = Gauge("etcd_debugging_mvcc_compact_revision", "Last compacted revision.")
 SLOW_APPLIES = Counter("etcd_server_slow_apply_total", "Requests applied in over 100 ms.")
 APPLY_TIME = Histogram(
-    "etcd_server_apply_duration_seconds", "Time to apply a request.", first=0.0001, buckets=20,
+    "etcd_server_apply_duration_seconds", "Time to apply a request.", doubling(0.0001, 20),
     labels=[{"version": "v3", "op": op, "success": success}
             for op in (*OPERATIONS, "unknown") for success in _SUCCESS])
 FREED = Counter("etcd_debugging_mvcc_db_compaction_keys_total", "Compacted records freed.")
 FREED_AT = Gauge("etcd_debugging_mvcc_db_compaction_last", "Unix time freeing last ended.")
 FREEING_SLICE_TIME = Histogram(
     "etcd_debugging_mvcc_db_compaction_pause_duration_milliseconds",
-    "Time that writes wait for one slice of freeing.", first=1, buckets=13, unit=1e6)
+    "Time that writes wait for one slice of freeing.", doubling(1, 13), unit=1e6)
 FREEING_TIME = Histogram(
     "etcd_debugging_mvcc_db_compaction_total_duration_milliseconds",
-    "Time to free all records of a compaction.", first=100, buckets=14, unit=1e6)
+    "Time to free all records of a compaction.", doubling(100, 14), unit=1e6)
 COMMIT_TIME = Histogram(
     "etcd_disk_backend_commit_duration_seconds", "Time to commit a batch.",
-    first=0.001, buckets=14)
+    doubling(0.001, 14))
 DEFRAG_TIME = Histogram(
-    "etcd_disk_backend_defrag_duration_seconds", "Time to defragment.", first=0.1, buckets=13)
+    "etcd_disk_backend_defrag_duration_seconds", "Time to defragment.", doubling(0.1, 13))
 DEFRAG_RUNNING = Gauge("etcd_disk_defrag_inflight", "1 during a defragmentation.")
 COPY_TIME = Histogram(
     "etcd_disk_backend_snapshot_duration_seconds", "Time to copy the database for another member.",
-    first=0.01, buckets=17)
+    doubling(0.01, 17))
 INSTALLING = Gauge(
     "etcd_server_snapshot_apply_in_progress_total",
     "1 while a snapshot from another member is being installed.")
 FLUSH_RECORD_TIME = Histogram(
-    "etcd_snap_fsync_duration_seconds", "Time to record a flush.", first=0.001, buckets=14)
+    "etcd_snap_fsync_duration_seconds", "Time to record a flush.", doubling(0.001, 14))
 ETCD_FLUSH_TIME = Histogram(
-    "etcd_debugging_snap_save_total_duration_seconds", "Time of a flush.", first=0.001, buckets=14)
+    "etcd_debugging_snap_save_total_duration_seconds", "Time of a flush.", doubling(0.001, 14))
 MEMTABLES = Gauge("kvnode_memtables", "Memtables with changes: the active and frozen ones.")
 MEMTABLE_BYTES = Gauge("kvnode_memtable_bytes", "Memory of those tables.")
 SESSIONS = Gauge("kvnode_sessions", "Sessions of native clients and of gateways.")
 OUTCOME_BYTES = Gauge("kvnode_session_outcome_bytes", "Outcomes stored in clients' sessions.")
 FLUSH_TIME = Histogram(
-    "kvnode_memtable_flush_duration_seconds", "Time to flush a memtable.", first=0.001, buckets=14)
+    "kvnode_memtable_flush_duration_seconds", "Time to flush a memtable.", doubling(0.001, 14))
 FLUSH_FAILURES = Counter(
     "kvnode_memtable_flush_failures_total", "Flushes that found the disk full.")
 MEMTABLE_BYPASSES = Counter(
@@ -228,7 +244,7 @@ WRITE_STALL_US = Counter("kvnode_write_stall_seconds_total", "Time that they wai
 LEASES_GRANTED = Counter("etcd_debugging_lease_granted_total", "Granted leases.")
 LEASES_REVOKED = Counter("etcd_debugging_lease_revoked_total", "Revoked or expired leases.")
 LEASE_TTL = Histogram(
-    "etcd_debugging_lease_ttl_total", "Granted TTLs in seconds.", first=1, buckets=24, unit=1)
+    "etcd_debugging_lease_ttl_total", "Granted TTLs in seconds.", doubling(1, 24), unit=1)
 
 # --- gateways -------------------------------------------------------------------------------------
 
@@ -236,15 +252,15 @@ PROPOSALS_FAILED = Counter("etcd_server_proposals_failed_total", "Rejected propo
 RANGES = Counter("etcd_mvcc_range_total", "Range requests.")
 RANGE_TIME = Histogram(
     "etcd_server_range_duration_seconds", "Time to execute a range request.",
-    first=0.0001, buckets=20, labels=[{"success": success} for success in _SUCCESS])
+    doubling(0.0001, 20), labels=[{"success": success} for success in _SUCCESS])
 REQUEST_TIME = Histogram(
     "etcd_server_request_duration_seconds",
-    "Time from a request's proposal or read barrier to its response.", first=0.001, buckets=14,
+    "Time from a request's proposal or read barrier to its response.", doubling(0.001, 14),
     labels=[{"type": op, "success": success} for op in OPERATIONS for success in _SUCCESS])
 HASH_TIME = Histogram(
-    "etcd_mvcc_hash_duration_seconds", "Time to compute Hash.", first=0.01, buckets=15)
+    "etcd_mvcc_hash_duration_seconds", "Time to compute Hash.", doubling(0.01, 15))
 HASH_KV_TIME = Histogram(
-    "etcd_mvcc_hash_rev_duration_seconds", "Time to compute HashKV.", first=0.01, buckets=15)
+    "etcd_mvcc_hash_rev_duration_seconds", "Time to compute HashKV.", doubling(0.01, 15))
 WATCHERS = Gauge("etcd_debugging_mvcc_watcher_total", "Watchers.")
 WATCH_STREAMS = Gauge("etcd_debugging_mvcc_watch_stream_total", "Watch streams.")
 SLOW_WATCHERS = Gauge("etcd_debugging_mvcc_slow_watcher_total", "Watchers that are lagging.")
@@ -277,13 +293,19 @@ CONNECTION_ERRORS = Counter(
 
 # --- gRPC -----------------------------------------------------------------------------------------
 
-RPCS_STARTED = Metric("counter", "grpc_server_started_total", "RPCs started.")
-MESSAGES_RECEIVED = Metric("counter", "grpc_server_msg_received_total", "Messages received.")
-MESSAGES_SENT = Metric("counter", "grpc_server_msg_sent_total", "Messages sent.")
-RPCS_HANDLED = Metric("counter", "grpc_server_handled_total", "RPCs completed, by status code.")
-RPC_TIME = Metric("histogram", "grpc_server_handling_seconds", "Time to handle an RPC.")
+_RPCS = NO_RPC + 1
+RPCS_STARTED = Counter("grpc_server_started_total", "RPCs started.", series_count=_RPCS)
+MESSAGES_RECEIVED = Counter(
+    "grpc_server_msg_received_total", "Messages received.", series_count=_RPCS)
+MESSAGES_SENT = Counter("grpc_server_msg_sent_total", "Messages sent.", series_count=_RPCS)
+# Each RPC has a run of series here, with one for each code.
+RPCS_HANDLED = Counter(
+    "grpc_server_handled_total", "RPCs completed, by status code.",
+    series_count=_RPCS * len(GRPC_CODE_NAMES))
+RPC_TIME = Histogram(
+    "grpc_server_handling_seconds", "Time to handle an RPC.",
+    (0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1, 2.5, 5, 10), unit=1e6, series_count=_RPCS)
 CLIENT_REQUESTS = Metric("counter", "etcd_server_client_requests_total", "Calls started.")
-GRPC_RECEIVED_BYTES = Metric(
-    "counter", "etcd_network_client_grpc_received_bytes_total", "gRPC message bytes received.")
-GRPC_SENT_BYTES = Metric(
-    "counter", "etcd_network_client_grpc_sent_bytes_total", "gRPC message bytes sent.")
+GRPC_RECEIVED_BYTES = Counter(
+    "etcd_network_client_grpc_received_bytes_total", "gRPC message bytes received.")
+GRPC_SENT_BYTES = Counter("etcd_network_client_grpc_sent_bytes_total", "gRPC message bytes sent.")

@@ -1,1 +1,1 @@
-"""The state machine, which applies committed entries to the store and produces their results."""
+"""The state machine, which applies committed entries. Python: state, server/applier."""

@@ -29,7 +29,7 @@ from kvnode._core.bytes.buf cimport (
 )
 from kvnode._core.bytes.slices cimport bytes_of, slice_of
 from kvnode._core.codec.kv_messages cimport KeyValue, decode_kv
-from kvnode._core.lease.lease_keys cimport LEASE_KEY_BYTES, lease_entry
+from kvnode._core.mvcc.lease_keys cimport LEASE_KEY_BYTES, lease_entry
 from kvnode._core.lease.leases cimport Lease, decode_lease_record, lease_get
 from kvnode._core.mvcc.counts cimport (
     Block, ChangeIter, Position, Tally, block_find, block_recount, changes_close, changes_next,

@@ -62,7 +62,7 @@ from kvnode._core.codec.envelope cimport (
 from kvnode._core.codec.kv_messages cimport RespHeader
 from kvnode._core.lease.leases cimport LeaseEvent
 from kvnode._core.mvcc.counts cimport counter_flush
-from kvnode._core.mvcc.freeing cimport free_slice, freeing_pending
+from kvnode._core.state.freeing cimport free_slice, freeing_pending
 from kvnode._core.mvcc.ranges cimport AT_LIMIT_BIT, Heads, read_heads, read_numbers
 from kvnode._core.mvcc.records cimport REC_CORRUPT, check_memory, exists, must, raise_for
 from kvnode._core.mvcc.txn_executor cimport too_large

@@ -1,1 +1,1 @@
-"""The store interface and its implementation over LMDB."""
+"""The store interface, over LMDB and over memtables. Python: storage."""

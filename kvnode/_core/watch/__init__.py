@@ -1,1 +1,1 @@
-"""Watches: from stored revisions to the events of each watcher."""
+"""Turns stored revisions into each watcher's events. Python: server/gateway/watches.py."""

@@ -91,7 +91,7 @@ cdef cppclass Stream:
     # Used by watch_calls.
     kv_buf inbox             # queued requests, each a u32 length and its bytes
     size_t inbox_at
-    bint ready               # in Watches.ready
+    bint ready               # in WatchCalls.ready
     linked_list[Stream *].iterator ready_at
 
 

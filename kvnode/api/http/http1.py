@@ -25,7 +25,7 @@ from typing import Any
 
 import h11
 
-from kvnode._core.gateway.memory_accounts import Holder
+from kvnode._core.admission.memory_accounts import Holder
 from kvnode._core.shared import connection_errors, metrics
 from kvnode.api.calls import spawn
 from kvnode.api.http.asgi import (

@@ -11,7 +11,7 @@ from __future__ import annotations
 
 import asyncio
 
-from kvnode._core.gateway.memory_accounts import Accounts, Holder
+from kvnode._core.admission.memory_accounts import Holder, MemoryAccounts
 from kvnode._core.http2.web_calls import WebCall
 from kvnode._core.shared import connection_errors, metrics
 from kvnode.api.http.asgi import App, Message, http_scope, request_cost, text_response
@@ -73,7 +73,7 @@ class Exchange:
                 call.abort()
 
 
-async def serve(call: WebCall, app: App, accounts: Accounts) -> None:
+async def serve(call: WebCall, app: App, accounts: MemoryAccounts) -> None:
     """Respond to one request. It arrived over TLS, because plain HTTP/2 serves only gRPC."""
     metrics.HTTP_REQUESTS.add()
     exchange = Exchange(call)

@@ -33,7 +33,7 @@ from contextlib import closing, contextmanager, suppress
 
 from google.protobuf.message import Message
 
-from kvnode._core.gateway.memory_accounts import Holder
+from kvnode._core.admission.memory_accounts import Holder
 from kvnode._core.shared.connection_errors import log
 from kvnode.api.errors import Refused
 from kvnode.api.http import asgi, json_mapping

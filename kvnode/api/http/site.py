@@ -13,7 +13,7 @@ from collections.abc import Callable
 from contextlib import closing
 from typing import Protocol
 
-from kvnode._core.gateway.memory_accounts import Accounts
+from kvnode._core.admission.memory_accounts import MemoryAccounts
 from kvnode._core.http2.python_calls import LocalCall
 from kvnode.api.errors import Refused
 from kvnode.api.node import Done, Facts
@@ -38,7 +38,7 @@ class Site(Caller, Protocol):
     """A gateway process, as the HTTP pages see it."""
 
     config: Config
-    accounts: Accounts
+    accounts: MemoryAccounts
     command: list[str]
     """The node's command line."""
     member_id: int

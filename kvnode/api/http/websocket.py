@@ -13,7 +13,7 @@ from uvicorn.protocols.websockets.websockets_sansio_impl import WebSocketsSansIO
 from uvicorn.server import ServerState
 from websockets.exceptions import InvalidState
 
-from kvnode._core.gateway.memory_accounts import Holder
+from kvnode._core.admission.memory_accounts import Holder
 from kvnode._core.shared import connection_errors
 from kvnode.api.http.asgi import App, Message
 from kvnode.base.limits import HTTP_AHEAD_BYTES_MAX

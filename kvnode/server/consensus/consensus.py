@@ -6,7 +6,7 @@ cluster.
 
 Invariants:
   1. The log is opened after the applier has reported its applied index, because recovery checks
-     that all applied entries are still there (`opening`).
+     that all applied entries are still there (`startup`).
   2. The applier receives entries in order and without gaps, and applies only committed ones
      (_core/consensus/applier_link).
   3. If the log fails, the process exits and acknowledges nothing more.
@@ -53,7 +53,7 @@ from kvnode.net.process_sockets import Router
 from kvnode.raft.node import Node
 from kvnode.raft.pace import Pace
 from kvnode.server.consensus.alarms import SpaceWatch
-from kvnode.server.consensus.disk_monitor import DiskWatch
+from kvnode.server.consensus.disk_monitor import DiskMonitor
 from kvnode.server.consensus.handover import Handover
 from kvnode.server.consensus.integrity import Integrity
 from kvnode.server.consensus.leasing import LEASE_FRAMES, LeaseKeeper
@@ -102,7 +102,7 @@ class Consensus:
         self.snapshots = SnapshotTransfers(
             start, loop, node, wal, members, applier, counters, outside.snapshots()
         )
-        self.disk = DiskWatch(wal, outside.space(), counters, node, members, self.snapshots)
+        self.disk = DiskMonitor(wal, outside.space(), counters, node, members, self.snapshots)
         self.liveness = LivenessWatch(config, loop, node, members)
         self.kept = KeptLog(node, wal, members, self.snapshots, self.disk)
         self.leases = LeaseKeeper(

@@ -35,7 +35,7 @@ ELECTIONS_PART = 64         # of a segment, which is kept for votes and Raft's o
 LARGE_PART = 64             # of the reserve: a larger proposal is assumed to add data
 
 
-class DiskWatch:
+class DiskMonitor:
     """`has_ample_space` means that up to UNCHECKED_BYTES are accepted without a space check."""
 
     def __init__(

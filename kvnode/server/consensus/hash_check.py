@@ -18,13 +18,13 @@ from typing import NamedTuple
 from kvnode.net.peer_frames import Verdict
 
 
-class Agreement(NamedTuple):
+class HashCheck(NamedTuple):
     wrong: dict[int, Verdict]
     split: tuple[int, ...]    # members that differ at an index where no hash has a majority
     compared: int             # the number of indexes that several members reported
 
 
-def compare(marks: Mapping[int, Mapping[int, int]], voters: Collection[int]) -> Agreement:
+def compare(marks: Mapping[int, Mapping[int, int]], voters: Collection[int]) -> HashCheck:
     """Compare the marks of all members, newest index first."""
     by_index: dict[int, dict[int, int]] = {}
     for member, rows in marks.items():
@@ -43,5 +43,5 @@ def compare(marks: Mapping[int, Mapping[int, int]], voters: Collection[int]) -> 
         # A verdict at another index may have settled this one too.
         rest = hashes.keys() - wrong.keys()
         if len({hashes[member] for member in rest}) > 1:
-            return Agreement(wrong, tuple(sorted(rest)), len(shared))
-    return Agreement(wrong, (), len(shared))
+            return HashCheck(wrong, tuple(sorted(rest)), len(shared))
+    return HashCheck(wrong, (), len(shared))

@@ -1,7 +1,7 @@
 """Detects members whose state differs from the cluster's, then quarantines and repairs them.
 
 About once a second, each member gets its marks (state hashes by index) from its applier and reports
-them to the leader, which compares them (`agreement`). A member is quarantined if it differs from
+them to the leader, which compares them (`hash_check`). A member is quarantined if it differs from
 the majority or if its applier finds damaged data. A stand-in then replaces its applier
 (server/applier/quarantine), and its Raft node is withheld. The leader raises CORRUPT for it through
 the log, sends it a snapshot, and clears the alarm when it reports marks again. None of this is on

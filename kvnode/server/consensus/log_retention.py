@@ -11,7 +11,7 @@ from collections import deque
 from kvnode.base.failpoint import hit
 from kvnode.base.limits import MIB
 from kvnode.raft.node import Node
-from kvnode.server.consensus.disk_monitor import DiskWatch
+from kvnode.server.consensus.disk_monitor import DiskMonitor
 from kvnode.server.consensus.member_links import MemberLinks
 from kvnode.server.consensus.snapshots import SnapshotTransfers
 from kvnode.storage.log.log import Log
@@ -27,7 +27,7 @@ class KeptLog:
 
     def __init__(
         self, node: Node, wal: Log, members: MemberLinks, snapshots: SnapshotTransfers,
-        disk: DiskWatch,
+        disk: DiskMonitor,
     ) -> None:
         self.node = node
         self.wal = wal

@@ -19,7 +19,7 @@ from kvnode.net.peer_frames import PeerFrame
 from kvnode.server.loop import Loop
 
 if TYPE_CHECKING:
-    from kvnode.net.peer_sockets import PeerNet
+    from kvnode.net.peer_sockets import PeerSockets
 
 PING_SECONDS = 1.0
 Handler = Callable[[Incoming], None]
@@ -33,12 +33,12 @@ def decoding(decode: Callable[[bytes], T], handle: Callable[[int, T], None]) -> 
 
 class MemberLinks:
     def __init__(
-        self, loop: Loop, create_net: Callable[[], PeerNet], on_gone: Callable[[MemberID], None]
+        self, loop: Loop, create_net: Callable[[], PeerSockets], on_gone: Callable[[MemberID], None]
     ) -> None:
         self.loop = loop
         self.create_net = create_net
         self.on_gone = on_gone
-        self.net: PeerNet | None = None
+        self.net: PeerSockets | None = None
         self.handlers: dict[int, Handler] = {}  # by PeerFrame
         self.last_seen: dict[int, float] = {}   # the loop's time of each member's latest frame
         self.admitted: set[int] = set()         # whom Raft may talk to (server/consensus/starts)

@@ -1,6 +1,6 @@
 """Sends snapshots to members that lag, and receives them from the leader.
 
-The applier creates the files. The transfer protocol is in `transfer`.
+The applier creates the files. The transfer protocol is in `snapshot_transfer`.
 
 Sending:   `want` -> SNAPSHOT_MAKE to the applier, unless a recent file exists -> chunks ->
            COMPLETE -> Raft's SNAPSHOT message -> `Node.report_snapshot`

@@ -27,7 +27,7 @@ from kvnode.base.limits import MIB
 from kvnode.net.frames import QUARANTINED, Frame, Hello, Role
 from kvnode.net.link import Endpoint, Message
 from kvnode.net.peer_endpoints import PeerEndpoints
-from kvnode.net.peer_sockets import PeerNet
+from kvnode.net.peer_sockets import PeerSockets
 from kvnode.raft.node import Node
 from kvnode.raft.pace import lease_drift_ticks
 from kvnode.server.consensus.membership import first_table
@@ -97,10 +97,10 @@ class Outside:
         layout, quota_bytes = self.start.layout, self.start.config.quota_backend_bytes
         return open_for_read(layout.state, layout.memtables, quota_bytes, layout.run)[0]
 
-    def peers(self) -> PeerNet:
+    def peers(self) -> PeerSockets:
         """Create the sockets to other members, and bind the peer port."""
         start = self.start
-        return PeerNet(
+        return PeerSockets(
             start.cluster, start.member, start.incarnation, start.config.listen_peer_urls,
             PeerEndpoints(start.layout.run),
         )

@@ -25,7 +25,7 @@ from typing import Any
 
 import uvloop
 
-from kvnode._core.gateway.admission import Admission
+from kvnode._core.admission.admission import Admission
 from kvnode._core.gateway.compaction_waiters import CompactionWaiters
 from kvnode._core.gateway.grpc_kv import GrpcResponseWriter
 from kvnode._core.gateway.proposer import Proposer
@@ -51,9 +51,9 @@ from kvnode.server.gateway.keepalives import LEASE_RESPONSES, KeepAlives
 from kvnode.server.gateway.links import ReconnectingLink
 from kvnode.server.gateway.listener import ClientListener
 from kvnode.server.gateway.member import Member
-from kvnode.server.gateway.native_admin import ZmqAdmin
-from kvnode.server.gateway.native_keys import ZmqKeys
-from kvnode.server.gateway.native_port import ZmqServer
+from kvnode.server.gateway.native_admin import NativeAdmin
+from kvnode.server.gateway.native_keys import NativeKeys
+from kvnode.server.gateway.native_port import NativePort
 from kvnode.server.gateway.open_proposals import FULL_SECONDS, OpenProposals
 from kvnode.server.gateway.own_requests import OwnRequests
 from kvnode.server.gateway.reading import Reading
@@ -151,12 +151,12 @@ class Gateway:
         self.watching = Watching(
             config, http2, turns, view, counters, start.cluster, start.member, admission
         )
-        self.native = ZmqServer(
+        self.native = NativePort(
             start.listeners, turns, self.pump, writers, proposer, http2, config.max_request_bytes,
-            ZmqKeys(config.zmq_key_file, config.zmq_allowed_keys_file)
+            NativeKeys(config.zmq_key_file, config.zmq_allowed_keys_file)
             if config.zmq_key_file else None, cluster.leader, self.proposals.is_moving,
         )
-        self.admin = ZmqAdmin(
+        self.admin = NativeAdmin(
             self.native.conns, member, self.keep_alives.calls, admission, accounts, batch_max
         )
         certificates = None

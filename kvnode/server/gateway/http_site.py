@@ -5,18 +5,16 @@ HTTP is served on the client port, unless --listen-client-http-urls gives it por
 Invariants:
   1. The HTTP application is not imported before the gateway is ready.
   2. A scrape sends no request to another process. It reads shared memory and this gateway's
-     database. Gateways share their RPC counters through files in the run folder, every
-     SHARE_SECONDS.
+     database. The other gateways' numbers of watchers and connections are up to PUBLISH_SECONDS
+     old.
 """
 
 from __future__ import annotations
 
 import asyncio
-import json
 import os
 from contextlib import suppress
-from functools import cached_property, partial
-from pathlib import Path
+from functools import cached_property
 
 from kvnode._core.gateway.proposer import Proposer
 from kvnode._core.http2.web_calls import WebCalls
@@ -34,7 +32,7 @@ from kvnode.server.gateway.member import Member
 from kvnode.server.gateway.turns import Turns
 from kvnode.server.process import Start
 
-SHARE_SECONDS = 5.0
+PUBLISH_SECONDS = 5.0
 
 
 class HttpSite:
@@ -75,7 +73,7 @@ class HttpSite:
         """Open the HTTP-only ports, and load the application so that no request waits for it."""
         start = self.start
         if self.config.gateways > 1:
-            self.turns.every(SHARE_SECONDS, self.share_counters)
+            self.turns.every(PUBLISH_SECONDS, self.publish)
         await self.listener.listen_all(start.http_listeners, self.server.on_connection)
         await self.listener.listen_all(start.metrics_listeners, self.metrics_server.on_connection)
         await asyncio.shield(self.server.app)
@@ -97,7 +95,7 @@ class HttpSite:
             with member.view.begin_read() as txn:
                 _, keys = counts.total(txn)
         members = [] if facts.quarantine else [row.id for row in member.members()]
-        calls, pending = [self.http2.counters()], self.proposer.own_open_count
+        pending = self.proposer.own_open_count
         ends = dict(self.listener.certificates.expiries) if self.listener.certificates else {}
 
         def read_files_and_render() -> bytes:
@@ -107,12 +105,9 @@ class HttpSite:
                 with suppress(ConfigError, OSError):        # the relay logs these errors
                     for kind, end in expiries_of(self.config.peer_tls).items():
                         ends[f"peer-{kind}"] = end
-            for number in set(range(self.config.gateways)) - {self.start.number}:
-                with suppress(FileNotFoundError):
-                    calls.append(json.loads(self._counters_file(number).read_bytes()))
             pids = [os.getppid(), *(region.process_id for region in self.regions[1:])]
             return render(Readings(
-                self.member_id, facts, self.regions, calls, read_use(filter(None, pids)), keys,
+                self.member_id, facts, self.regions, read_use(filter(None, pids)), keys,
                 pending, members, ends,
                 member.counters.get(LEASES_RENEWED), member.counters.get(LEASES_EXPIRED),
             ))
@@ -129,14 +124,3 @@ class HttpSite:
         metrics.EVENTS.add(hub.events_sent - self.events_published)
         self.events_published = hub.events_sent
         metrics.GRPC_CONNECTIONS.set(self.http2.connections)
-
-    def _counters_file(self, number: int) -> Path:
-        return Path(self.start.layout.run, f"calls-{number}.json")
-
-    def share_counters(self) -> None:
-        """Make this gateway's counters available to the other gateways."""
-        self.publish()
-        path = self._counters_file(self.start.number)
-        with open(f"{path}.tmp", "w", opener=partial(os.open, mode=0o600)) as file:
-            json.dump(self.http2.counters(), file)
-        os.rename(f"{path}.tmp", path)

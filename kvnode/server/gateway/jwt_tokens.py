@@ -25,7 +25,7 @@ from cryptography.exceptions import UnsupportedAlgorithm
 from cryptography.hazmat.primitives import serialization
 from jwt.algorithms import HMACAlgorithm
 
-from kvnode._core.gateway.admission import Admission, Login
+from kvnode._core.admission.admission import Admission, Login
 from kvnode.base.codes import USER_INVALID, USER_OLD, USER_UNKNOWN, Code
 from kvnode.base.durations import parse_duration
 from kvnode.base.errors import ConfigError

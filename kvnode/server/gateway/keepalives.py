@@ -12,7 +12,7 @@ Invariants:
 
 from __future__ import annotations
 
-from kvnode._core.gateway.admission import Admission
+from kvnode._core.admission.admission import Admission
 from kvnode._core.gateway.lease_calls import METHODS, LeaseCalls
 from kvnode._core.http2.connection import Http2
 from kvnode._core.shared.counters import GATEWAY_LIVENESS, TERM, SharedCounters

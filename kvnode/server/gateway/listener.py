@@ -24,7 +24,7 @@ from contextlib import suppress
 from functools import cached_property
 from typing import TYPE_CHECKING, Any, NamedTuple
 
-from kvnode._core.gateway.memory_accounts import Holder
+from kvnode._core.admission.memory_accounts import Holder
 from kvnode._core.http2.connection import Connection, Http2
 from kvnode._core.shared.connection_errors import log
 from kvnode.api.calls import spawn

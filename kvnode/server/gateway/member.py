@@ -35,7 +35,7 @@ from kvnode.server.gateway.gate import Gate
 from kvnode.server.gateway.hashing import Hashes
 from kvnode.server.gateway.links import ReconnectingLink
 from kvnode.server.gateway.own_requests import Callbacks, OwnRequests
-from kvnode.server.gateway.snapshot_exports import Export, Exports
+from kvnode.server.gateway.snapshot_exports import Export, SnapshotExports
 from kvnode.server.gateway.turns import Turns
 from kvnode.server.gateway.users import Users
 from kvnode.server.process import Start
@@ -66,7 +66,7 @@ class Member:
         self.founders = [table.Member(*founder) for founder in self.start.founders]
         self.defrags = Callbacks()
         self.changes = Callbacks()
-        self.exports = Exports(self.view, self.founders, self.turns)
+        self.exports = SnapshotExports(self.view, self.founders, self.turns)
 
     # --- local state ----------------------------------------------------------------------------
 

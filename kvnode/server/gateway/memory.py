@@ -1,9 +1,10 @@
 """Keeps a gateway's measured memory within --max-all-clients-bytes.
 
-The accounts (`_core/gateway/memory_accounts`) make clients wait long before this limit. But libzmq,
-OpenSSL, h11 and the WebSocket library allocate on their own, and hostile input can cost them many
-times its size. So this module measures the process. At the limit, it disconnects the clients with
-the largest accounts. docs/design/memory.md lists what a client can make the gateway allocate.
+The accounts (`_core/admission/memory_accounts`) make clients wait long before this limit. But
+libzmq, OpenSSL, h11 and the WebSocket library allocate on their own, and hostile input can cost
+them many times its size. So this module measures the process. At the limit, it disconnects the
+clients with the largest accounts. docs/design/memory.md lists what a client can make the gateway
+allocate.
 """
 
 from __future__ import annotations
@@ -16,7 +17,7 @@ import resource
 import time
 from collections.abc import Callable
 
-from kvnode._core.gateway.memory_accounts import Accounts
+from kvnode._core.admission.memory_accounts import MemoryAccounts
 from kvnode._core.gateway.native_sockets import NativeSockets
 from kvnode._core.shared import metrics
 from kvnode._core.shared.connection_errors import log
@@ -43,9 +44,9 @@ GIVE_UP_SECONDS = 10.0
 M_TRIM_THRESHOLD, M_MMAP_THRESHOLD = -1, -3
 
 
-def create_accounts(config: Config) -> Accounts:
+def create_accounts(config: Config) -> MemoryAccounts:
     all_max = int(ACCOUNTED * config.gateway_clients_bytes)
-    return Accounts(one_max=config.one_client_bytes, all_max=all_max)
+    return MemoryAccounts(one_max=config.one_client_bytes, all_max=all_max)
 
 
 class ProcessMemory:
@@ -76,8 +77,8 @@ class MemoryGuard:
     messages. `on_evicted` schedules the turn that frees what the clients held."""
 
     def __init__(
-        self, accounts: Accounts, limit: int, sockets: NativeSockets, discard: Callable[[], None],
-        on_evicted: Callable[[], None], memory: ProcessMemory,
+        self, accounts: MemoryAccounts, limit: int, sockets: NativeSockets,
+        discard: Callable[[], None], on_evicted: Callable[[], None], memory: ProcessMemory,
         now: Callable[[], float] = time.monotonic,
     ) -> None:
         self.accounts = accounts

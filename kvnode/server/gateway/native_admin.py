@@ -15,10 +15,10 @@ from typing import Any
 from google.protobuf.message import DecodeError
 
 from kvnode import __version__
-from kvnode._core.gateway.admission import Admission, Login
+from kvnode._core.admission.admission import Admission, Login
+from kvnode._core.admission.memory_accounts import MemoryAccounts
 from kvnode._core.gateway.lease_calls import LeaseCalls
-from kvnode._core.gateway.memory_accounts import Accounts
-from kvnode._core.gateway.native_connections import Conns
+from kvnode._core.gateway.native_connections import NativeConnections
 from kvnode._core.shared.connection_errors import guarded
 from kvnode._core.shared.counters import QUARANTINE
 from kvnode.api.routes import NATIVE_HANDLERS, serve_native
@@ -36,14 +36,14 @@ TURN_REQUESTS = 64      # per connection
 
 
 def _guarded(
-    conns: Conns, conn: int, generation: int, work: Callable[..., None]
+    conns: NativeConnections, conn: int, generation: int, work: Callable[..., None]
 ) -> Callable[..., None]:
     """Return a callback that runs `work`, and closes the connection if that raises."""
     text = b"internal error, see the log of this member"
     return guarded(work, partial(conns.reject, conn, generation, Code.UNAVAILABLE, text))
 
 
-def _peer_of(conns: Conns, conn: int, generation: int) -> Peer:
+def _peer_of(conns: NativeConnections, conn: int, generation: int) -> Peer:
     """Return a client's address, or None if it is gone."""
     descriptor = conns.descriptor(conn, generation)
     try:
@@ -57,7 +57,7 @@ def _peer_of(conns: Conns, conn: int, generation: int) -> Peer:
 class Handshake:
     """Handles one HELLO: checks the version, logs the user in, and resumes or opens a session."""
 
-    conns: Conns
+    conns: NativeConnections
     conn: int
     generation: int
     member: Member
@@ -176,14 +176,14 @@ class Handshake:
 
 
 @dataclass
-class ZmqAdmin:
+class NativeAdmin:
     """Handles the events that the compiled parser leaves to Python."""
 
-    conns: Conns
+    conns: NativeConnections
     member: Member
     leases: LeaseCalls
     admission: Admission
-    accounts: Accounts
+    accounts: MemoryAccounts
     batch_bytes_max: int
     waiting: dict[tuple[int, int], deque[list[Any]]] = field(default_factory=dict)
     """The requests that have not been started, by connection and generation."""

@@ -1,7 +1,7 @@
 """The native port of a gateway: the ROUTER socket of --listen-zmq-urls and its connections.
 
 This module decides when the socket is read. In `_core/gateway`, `native_requests` parses the
-messages, `conns` sends the responses, and `native_sockets` limits what libzmq buffers.
+messages, `native_connections` sends the responses, and `native_sockets` limits what libzmq buffers.
 `native_admin` handles the handshake. Caller: server/gateway/gateway.
 
 Invariants:
@@ -16,7 +16,7 @@ from collections.abc import Callable, Iterator
 import zmq
 from zmq.utils.monitor import recv_monitor_message
 
-from kvnode._core.gateway.native_connections import Conns
+from kvnode._core.gateway.native_connections import NativeConnections
 from kvnode._core.gateway.native_requests import NativeRequests
 from kvnode._core.gateway.native_sockets import NativeSockets
 from kvnode._core.gateway.native_streams import NativeStreams
@@ -28,7 +28,7 @@ from kvnode.base.failpoint import armed, hit
 from kvnode.base.limits import ENTRY_BYTES_MAX, PROPOSAL_BYTES_SOFT
 from kvnode.net.router import binding
 from kvnode.net.zmq_library import functions
-from kvnode.server.gateway.native_keys import ZmqKeys
+from kvnode.server.gateway.native_keys import NativeKeys
 from kvnode.server.gateway.open_proposals import OWN_OPEN_MAX
 from kvnode.server.gateway.turns import Hook, Turns
 
@@ -39,11 +39,11 @@ SPARED_BYTES = 16384        # a client with no more pending is served even witho
 LEAVE_SECONDS = 0.1
 
 
-class ZmqServer:
+class NativePort:
     def __init__(
         self, listeners: dict[str, int], turns: Turns, pump: Callable[[], None],
         writers: ResponseWriters, proposer: Proposer, http2: Http2, max_request_bytes: int,
-        keys: ZmqKeys | None, leader: Callable[[], int], is_moving: Callable[[], bool],
+        keys: NativeKeys | None, leader: Callable[[], int], is_moving: Callable[[], bool],
     ) -> None:
         """`listeners` maps URLs to descriptors. `pump` runs a turn without reading this socket.
         Native streams are local calls of `http2`. Without `keys`, any client may connect."""
@@ -61,7 +61,7 @@ class ZmqServer:
         self.watching_silent = False
         self.on_connections: Hook = lambda: None
         """Called soon after a connection has opened, and possibly more often."""
-        self.conns = Conns(functions(), self.socket.underlying, self.sockets)
+        self.conns = NativeConnections(functions(), self.socket.underlying, self.sockets)
         writers.add(self.conns)
         streams = NativeStreams(http2, self.conns)
         writers.add(streams)

@@ -9,9 +9,9 @@ from __future__ import annotations
 import logging
 import math
 
-from kvnode._core.gateway.admission import Admission
+from kvnode._core.admission.admission import Admission
+from kvnode._core.admission.memory_accounts import MemoryAccounts
 from kvnode._core.gateway.grpc_kv import METHODS, GrpcResponseWriter, KvMethods
-from kvnode._core.gateway.memory_accounts import Accounts
 from kvnode._core.gateway.proposer import Proposer
 from kvnode._core.http2.connection import Http2
 from kvnode.api.node import Node
@@ -37,7 +37,7 @@ def lease_ttl_min(config: Config) -> int:
     return math.ceil(ticks * config.heartbeat_interval / 1000)
 
 
-def create_http2(config: Config, accounts: Accounts, admission: Admission) -> Http2:
+def create_http2(config: Config, accounts: MemoryAccounts, admission: Admission) -> Http2:
     """Create the gRPC server. `accounts` tracks the memory held for clients."""
     http2 = Http2(
         accounts=accounts,

@@ -208,7 +208,7 @@ class Export:
         self.turns.loop.call_soon_threadsafe(self._notify)
 
 
-class Exports:
+class SnapshotExports:
     """The running exports of a gateway."""
 
     def __init__(self, view: DatabaseView, founders: list[Member], turns: Turns) -> None:

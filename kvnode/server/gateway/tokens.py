@@ -17,8 +17,8 @@ import secrets
 import struct
 from collections.abc import Callable, Sequence
 
+from kvnode._core.admission.admission import Admission, Login
 from kvnode._core.auth.records import TOKEN
-from kvnode._core.gateway.admission import Admission, Login
 from kvnode.base.codes import USER_UNRESOLVED, Kind
 from kvnode.proto import kvnodepb_pb2 as kvnodepb
 from kvnode.server.gateway.cluster import Cluster

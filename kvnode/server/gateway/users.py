@@ -1,6 +1,6 @@
 """Authentication in a gateway: logs users in, and resolves tokens and certificates to users.
 
-`_core/gateway/admission` calls it to identify clients, and the handlers in `api/auth` call it to
+`_core/admission/admission` calls it to identify clients, and the handlers in `api/auth` call it to
 read users and roles. Tokens are issued by `tokens` or by `jwt_tokens`.
 """
 
@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import TYPE_CHECKING
 
-from kvnode._core.gateway.admission import Admission
+from kvnode._core.admission.admission import Admission
 from kvnode._core.mvcc.ranges import RangeReader
 from kvnode._core.shared import metrics
 from kvnode._core.shared.connection_errors import guarded

@@ -10,8 +10,8 @@ Invariants:
 
 from __future__ import annotations
 
-from kvnode._core.gateway.admission import Admission
-from kvnode._core.gateway.watch_calls import Watches
+from kvnode._core.admission.admission import Admission
+from kvnode._core.gateway.watch_calls import WatchCalls
 from kvnode._core.http2.connection import Http2
 from kvnode._core.shared.counters import TERM, SharedCounters
 from kvnode._core.watch.watch_hub import WatchHub
@@ -52,7 +52,7 @@ class Watching:
             progress_us=int(progress_seconds(config.watch_progress_notify_interval) * 1e6),
         )
         self.hub.identify(cluster_id, member_id)
-        self.watches = Watches(self.hub, admission)
+        self.watches = WatchCalls(self.hub, admission)
         self.has_work = False
         self.timer_due_us: int | None = None
         http2.route(WATCH, self.watches, 0, True, True)

@@ -8,8 +8,8 @@ state but its open connections. When it dies, libzmq reconnects and waits for th
 
 Invariants:
   1. If a connection is refused or closes, libzmq's end closes at once. libzmq then reconnects, and
-     `PeerNet.gone` works as it does without TLS. After any other failure, such as a timeout or a
-     rejected certificate, libzmq's end stays open for HOLD_SECONDS to limit the retry rate.
+     `PeerSockets.gone` works as it does without TLS. After any other failure, such as a timeout or
+     a rejected certificate, libzmq's end stays open for HOLD_SECONDS to limit the retry rate.
   2. libzmq receives no byte from a member before its certificate is accepted.
   3. Reloaded files apply only to new connections. Established connections stay open.
   4. Handshakes run in threads, so strangers do not delay heartbeats.

@@ -13,7 +13,7 @@ from typing import Any
 import pytest
 import websockets
 
-from kvnode._core.gateway.memory_accounts import Accounts, Holder
+from kvnode._core.admission.memory_accounts import Holder, MemoryAccounts
 from kvnode.api.errors import Refused
 from kvnode.api.http.asgi import DisconnectedError
 from kvnode.api.http.http1 import Connection
@@ -617,7 +617,7 @@ def test_draining_closes_idle_connections_and_finishes_responses() -> None:
 
 
 def test_the_large_body_of_a_closed_connection_is_not_parsed() -> None:
-    holder = Holder(Accounts(), lambda: None)
+    holder = Holder(MemoryAccounts(), lambda: None)
     holder.close()
     with pytest.raises(DisconnectedError):
         asyncio.run(parse(rpcpb.PutRequest, b"{}".ljust(100_000), holder))

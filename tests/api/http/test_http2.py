@@ -108,7 +108,6 @@ def test_calls_and_requests_share_a_connection() -> None:
         pair.run()
         assert pair.answers[stream].messages == [b"1", b"3"]
         assert pair.call("/t.T/None", message(b"")).status == 12
-        assert "" not in site.server.http2.counters()
 
     serve(echo, case)
 

@@ -21,7 +21,7 @@ from tests.oracle import envelope as oracle
 
 GROUP = {
     "flags": 1, "user": 0, "session": 7, "sequence": 1, "lowest": 1, "member": 9,
-    "incarnation": 3, "slot": 5, "auth_revision": 0, "stored_max": 0,
+    "incarnation": 3, "slot": 5, "stored_max": 0,
     "requests": [(Kind.PUT, b"\x0a\x01a")],
 }  # fmt: skip
 GOLDEN = bytes.fromhex(
@@ -56,7 +56,6 @@ GROUPS = st.lists(
             "member": U64,
             "incarnation": U64,
             "slot": U32,
-            "auth_revision": U64,
             "stored_max": U64,
             "requests": st.lists(st.tuples(st.integers(0, 255), BODIES), max_size=4),
         }

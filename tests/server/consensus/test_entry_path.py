@@ -121,7 +121,7 @@ class Member:
     def propose(self, tag: int, size: int = 10) -> None:
         batch = build_batch([{
             "flags": 0, "user": 0, "session": 0, "sequence": 0, "lowest": 0, "member": 1,
-            "incarnation": 2, "slot": tag, "auth_revision": 0,
+            "incarnation": 2, "slot": tag,
             "requests": [(Kind.PUT, b"<%d>" % tag + b"." * size)],
         }])
         self.applier.send(self.to_consensus, Frame.PROPOSE, batch)

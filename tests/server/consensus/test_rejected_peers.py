@@ -12,16 +12,16 @@ import time
 import zmq
 
 from kvnode.net.peer_frames import PeerFrame, incarnation_of, later_start, starts_of
-from kvnode.net.peer_sockets import PeerNet, fetch_cluster
+from kvnode.net.peer_sockets import PeerSockets, fetch_cluster
 from tests.support.peer_frames import CLUSTER, SECONDS_MAX, send, wait
 from tests.support.process import free_ports
 
 
-def nets(start: int) -> tuple[PeerNet, PeerNet]:
+def nets(start: int) -> tuple[PeerSockets, PeerSockets]:
     """Returns the networks of members 1 and 2. `start` is the incarnation of member 2."""
     ports = free_ports(2)
     urls = {m: [f"http://127.0.0.1:{port}"] for m, port in zip((1, 2), ports, strict=True)}
-    made = PeerNet(CLUSTER, 1, 9, urls[1]), PeerNet(CLUSTER, 2, start, urls[2])
+    made = PeerSockets(CLUSTER, 1, 9, urls[1]), PeerSockets(CLUSTER, 2, start, urls[2])
     for net in made:
         net.set_members(urls)
     return made

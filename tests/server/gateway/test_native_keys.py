@@ -16,7 +16,7 @@ from kvnode.base.errors import ConfigError
 from kvnode.client.endpoints import parse_endpoints
 from kvnode.client.futures import resolve
 from kvnode.client.native_connection import NativeConnection
-from kvnode.server.gateway.native_keys import ZmqKeys
+from kvnode.server.gateway.native_keys import NativeKeys
 
 
 def pair() -> tuple[str, str]:
@@ -34,7 +34,7 @@ class Port:
         self.allowed = folder / "allowed"
         self.allowed.write_text("")
         self.loop = asyncio.new_event_loop()
-        self.keys = ZmqKeys(str(folder / "secret"), str(self.allowed))
+        self.keys = NativeKeys(str(folder / "secret"), str(self.allowed))
         self.socket: zmq.Socket[bytes] = zmq.Context.instance().socket(zmq.ROUTER)
         self.socket.setsockopt(zmq.LINGER, 0)
         self.socket.setsockopt(zmq.RCVTIMEO, 20_000)

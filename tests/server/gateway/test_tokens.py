@@ -18,7 +18,7 @@ from cryptography import x509
 from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec, ed25519, rsa
 
-from kvnode._core.gateway.admission import Admission, Login
+from kvnode._core.admission.admission import Admission, Login
 from kvnode.api.node import User
 from kvnode.base.codes import USER_INVALID, USER_OLD, USER_UNKNOWN, Code
 from kvnode.base.errors import ConfigError

@@ -25,7 +25,7 @@ from kvnode.net.certificates import self_signed
 from kvnode.net.listening import open_sockets
 from kvnode.net.peer_endpoints import PeerEndpoints, open_requests, router_path
 from kvnode.net.peer_frames import PeerFrame
-from kvnode.net.peer_sockets import PeerNet, fetch_cluster
+from kvnode.net.peer_sockets import PeerSockets, fetch_cluster
 from kvnode.net.resolver import Answer
 from kvnode.server.relay import pipe, relay
 from tests.support.authority import CLIENT, Authority, Certificate, client_context
@@ -99,9 +99,9 @@ class Nets:
             self.open.callback(self.relays[member].close)
         return PeerEndpoints(str(folder))
 
-    def start(self, member: int, *flags: str) -> PeerNet:
+    def start(self, member: int, *flags: str) -> PeerSockets:
         """Starts a member that knows the URLs of all members."""
-        net = PeerNet(
+        net = PeerSockets(
             CLUSTER, member, 10 + member, self.urls[member], self.endpoints(member, *flags))
         self.open.callback(net.close)
         net.set_members(self.urls)

@@ -1,9 +1,10 @@
 # distutils: language = c++
 """Counts the memory that a gateway holds for each client, and decides which clients must wait.
 
-Each connection has one account, whatever its protocol. `streams` and `h2` charge it for calls,
-incomplete messages and responses, `conns` for responses, and `proposer` for open writes. Requests
-that cannot start yet wait here until `proposer` releases them. It is not thread-safe.
+Each connection has one account, whatever its protocol. `http2/streams` and `http2/connection`
+charge it for calls, incomplete messages and responses, `native_connections` for responses, and
+`proposer` for open writes. Requests that cannot start yet wait here until `proposer` releases them.
+It is not thread-safe.
 
 A client that does not read its responses gets no more: above three quarters of its limit, its
 requests wait (`full`). When requests and responses together exceed the limit (`over_limit`), the
@@ -44,7 +45,7 @@ cdef enum:
 cdef Waiting EMPTY
 
 
-cdef class Accounts:
+cdef class MemoryAccounts:
     """`one_max` limits the bytes held for one client, `all_max` those for all clients."""
 
     def __cinit__(self, *, int64_t one_max=CLIENT_BYTES_DEFAULT,
@@ -209,7 +210,7 @@ cdef class Holder:
     connection costs while it is idle, in bytes.
     """
 
-    def __cinit__(self, Accounts accounts not None, evict, int64_t fixed=0):
+    def __cinit__(self, MemoryAccounts accounts not None, evict, int64_t fixed=0):
         self.accounts = accounts
         self.evict = evict
         self.fixed = fixed
@@ -240,7 +241,7 @@ cdef class Holder:
 
     cpdef bint must_wait(self, resume) except -1:
         """Returns whether the rest of a large message must wait. If so, `resume()` follows."""
-        cdef Accounts accounts = self.accounts
+        cdef MemoryAccounts accounts = self.accounts
         if self.account == NULL or not (accounts.overloaded if self.admitted
                                         else accounts.congested()):
             accounts.paused.pop(self, None)

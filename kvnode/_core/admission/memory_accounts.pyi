@@ -1,7 +1,7 @@
 from collections.abc import Callable
 from typing import Final
 
-class Accounts:
+class MemoryAccounts:
     one_max: Final[int]
     all_max: Final[int]
     in_bytes: Final[int]
@@ -20,11 +20,13 @@ class Accounts:
     def tick(self) -> bool: ...
 
 class Holder:
-    accounts: Final[Accounts]
+    accounts: Final[MemoryAccounts]
     evict: Final[Callable[[], object] | None]
     size: Final[int]
     over_limit: Final[bool]
-    def __init__(self, accounts: Accounts, evict: Callable[[], object], fixed: int = 0) -> None: ...
+    def __init__(
+        self, accounts: MemoryAccounts, evict: Callable[[], object], fixed: int = 0
+    ) -> None: ...
     def add(self, n: int) -> None: ...
     def set_buffered(self, n: int) -> None: ...
     def must_wait(self, resume: Callable[[], object]) -> bool: ...

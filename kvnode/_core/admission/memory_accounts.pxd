@@ -48,7 +48,7 @@ cdef cppclass Account:
     linked_list[Waiting] waiting
 
 
-cdef class Accounts:
+cdef class MemoryAccounts:
     cdef vector[Account *] table
     cdef vector[uint32_t] free_numbers
     cdef vector[Account *] backlogged        # accounts with waiting requests
@@ -122,7 +122,7 @@ cdef class Accounts:
 
 
 cdef class Holder:
-    cdef readonly Accounts accounts
+    cdef readonly MemoryAccounts accounts
     cdef Account *account                    # NULL once it is closed
     cdef readonly object evict
     cdef int64_t fixed
