@@ -4,8 +4,8 @@
 # make test-slow     runs the slow tests: sanitizers, power cuts, kills, long differential runs
 # make test-clients  runs clients in other languages against kvnode and etcd
 # make test-deploy   tests the files in deploy/, and installs the programs that this needs
-# make bench         compares speed and memory with etcd
-# make bench-large   measures the rows that take long
+# make bench         measures the README's figures; ARGS="--against COMMIT" compares two builds
+# make bench-large   measures the other rows of docs/benchmarks.md
 # make bench-publish writes the saved rows into README.md and docs/benchmarks.md
 # make bench-core    runs micro-benchmarks of kvnode/_core and of each stage of a put
 # make sim           replays one seed of the simulated cluster: make sim SEED=7

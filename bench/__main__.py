@@ -1,8 +1,9 @@
 """Compares kvnode with etcd. Each row is printed and saved as soon as it is measured.
 
-    make bench                                        the usual groups
-    make bench-large                                  the long ones
-    make bench ARGS="writes reads --keys 50000"       some groups, on a small store
+    make bench                                        the README's groups
+    make bench-large                                  the others
+    make bench ARGS="puts reads --seconds 5"          some groups, in short turns
+    make bench ARGS="--against HEAD~3"                compares two builds of kvnode
     make bench-publish                                puts the full-size rows into the documents
 """
 
@@ -11,14 +12,14 @@ from __future__ import annotations
 import argparse
 import shutil
 import signal
-import subprocess
 import time
 import traceback
 from collections.abc import Mapping
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
-from bench.groups import GROUPS, LARGE, USUAL, Group
+from bench import other_build
+from bench.groups import BUILDS, GROUPS, LARGE, USUAL, Group
 from bench.rows import FULL_KEYS, HEAD, ROOT, Options, results_path, save_rows
 from bench.servers import stop_filled
 from kvnode.loadgen.results import describe_machine
@@ -26,8 +27,8 @@ from kvnode.loadgen.results import describe_machine
 
 def measure(groups: Mapping[str, Group], options: Options, results: Path) -> list[str]:
     """Runs all measurements, also after one has failed. Returns the groups with a failure."""
-    commit = subprocess.run(["git", "describe", "--always", "--dirty"], cwd=ROOT, text=True,
-                            capture_output=True).stdout.strip()
+    builds = filter(None, (ROOT, options.other_build))
+    commit = " against ".join(map(other_build.describe, builds))
     conditions = (f"{time.strftime('%Y-%m-%d')}, commit {commit}, {describe_machine()}, "
                   f"`--keys {options.keys} --seconds {options.seconds:g} --rounds {options.rounds}"
                   f"{''.join(f' --node-flag={flag}' for flag in options.node_flags)}`")
@@ -56,21 +57,24 @@ def main() -> None:
     parser = argparse.ArgumentParser(
         "bench", description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("groups", nargs="*", help=", ".join(GROUPS))
-    parser.add_argument("--large", action="store_true", help="run the long groups by default")
+    parser.add_argument("--large", action="store_true", help="run the other groups by default")
     parser.add_argument("--keys", type=int, default=FULL_KEYS)
-    parser.add_argument("--seconds", type=float, default=2.0, help="the length of a turn")
+    parser.add_argument("--seconds", type=float, default=15.0, help="the length of a turn")
     parser.add_argument("--rounds", type=int, default=3)
     parser.add_argument("--dir", type=Path, default=ROOT / "build", help="for the servers' data")
     parser.add_argument("--node-flag", action="append", default=[], help="for kvnode serve")
+    parser.add_argument("--against", metavar="COMMIT|FOLDER",
+                        help="the baseline is this build of kvnode, instead of etcd")
     args = parser.parse_intermixed_args()
     if unknown := set(args.groups) - set(GROUPS):
         parser.error(f"{', '.join(unknown)}: the groups are {', '.join(GROUPS)}")
-    names = args.groups or (LARGE if args.large else USUAL)
-    results = results_path(args.keys)
+    names = args.groups or (LARGE if args.large else BUILDS if args.against else USUAL)
+    other = other_build.checkout(args.against) if args.against else None
+    results = results_path(args.keys, "builds" if other else "etcd")
     signal.signal(signal.SIGTERM, signal.default_int_handler)       # also stops the servers
     with TemporaryDirectory(dir=args.dir) as folder:
-        options = Options(
-            args.keys, args.seconds, args.rounds, Path(folder, "files"), tuple(args.node_flag))
+        options = Options(args.keys, args.seconds, args.rounds, Path(folder, "files"),
+                          tuple(args.node_flag), other)
         try:
             failed = measure({name: GROUPS[name] for name in names}, options, results)
         finally:

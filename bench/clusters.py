@@ -2,22 +2,27 @@
 
 from __future__ import annotations
 
+import signal
 import time
 from collections.abc import Iterator
 from functools import partial
 
-from bench.requests import PUTS
 from bench.rows import Options, Row
 from bench.servers import (
+    PUTS,
     START_SECONDS,
     Metered,
     Pair,
     Side,
-    alternate,
+    both_running,
     filled,
-    p99_row,
+    latency_row,
+    ordinary_cluster,
     rate_row,
     running,
+    send_signal,
+    take_turns,
+    urls_of,
 )
 from kvnode.loadgen.objectives import parse_objectives
 from kvnode.loadgen.results import Run
@@ -26,24 +31,32 @@ from kvnode.loadgen.workload import Workload, read_workload
 from tests.support.authority import Authority
 from tests.support.node import Node
 
+KILLED = "No writes after kill -9 of the leader"
+FROZEN = "No writes after the leader freezes"
 FAILOVER_SECONDS = 4.0
-"""The length of a turn, and its timeout. etcd needs up to 2 s for an election."""
+"""The length of a turn, and its timeout. An election takes up to 2 s."""
 
 
 def failover(options: Options) -> Iterator[Row]:
     """The followers get a put every 2 ms, and the longest time without a success counts."""
-    pair = filled(options, 3)
+    pair = ordinary_cluster(options)
 
-    def gap_ms(side: Side) -> float:
+    def gap_ms(fault: int, side: Side) -> float:
         leader = side.cluster.leader()
-        urls = [f"http://{node.address}" for node in side.cluster.nodes if node is not leader]
+        urls = urls_of(side.cluster.followers())
         workload = pair.workload(PUTS, rate=500, clients=5000, duration=FAILOVER_SECONDS)
-        one = side.run_beside(leader.kill, workload, urls=urls, timeout=FAILOVER_SECONDS)
+
+        def strike() -> None:
+            send_signal(leader, fault)
+            time.sleep(FAILOVER_SECONDS)
+            leader.kill()
+
+        one = side.run_beside(strike, workload, urls=urls, timeout=FAILOVER_SECONDS)
         leader.start(START_SECONDS)
         return one.turn.longest_gap * 1000
 
-    yield Row("No writes after kill -9 of the leader", "ms",
-              *alternate(options, pair.sides, gap_ms), higher=False)
+    for name, fault in ((KILLED, signal.SIGKILL), (FROZEN, signal.SIGSTOP)):
+        yield Row(name, "ms", *pair.turns(partial(gap_ms, fault)), higher=False)
 
 
 def puts_beside_catch_up(options: Options) -> Iterator[Row]:
@@ -51,18 +64,17 @@ def puts_beside_catch_up(options: Options) -> Iterator[Row]:
     pair = filled(options, 3)
 
     def turn(side: Side) -> Metered:
+        leader = side.cluster.leader()
         away = next(node for node in side.cluster.followers() if node is not side.node)
-        urls = [f"http://{side.cluster.leader().address}"]
         away.kill()
-        pair.rewrite(side, options.keys // 2, urls=urls)
-        workload = pair.workload(PUTS, rate=500, duration=5 * options.seconds)
-        one = side.run_beside(partial(away.start, START_SECONDS), workload, urls=urls)
-        while _applied(side, away) < _applied(side, side.node):
+        pair.rewrite(side, options.keys // 2, urls=urls_of([leader]))
+        one = side.run_beside(partial(away.start, START_SECONDS), pair.workload(
+            PUTS, rate=500, duration=2 * options.seconds), urls=urls_of([leader]))
+        while _applied(side, away) < _applied(side, leader):
             time.sleep(0.1)
         return one
 
-    yield p99_row("Put p99 at 500/s beside a member that catches up",
-                  alternate(options, pair.sides, turn))
+    yield latency_row("Puts at 500/s beside a member that catches up", pair.turns(turn))
 
 
 def _applied(side: Side, node: Node) -> int:
@@ -73,19 +85,19 @@ def tls(options: Options) -> Iterator[Row]:
     flags = Authority(options.folder).peer_flags()
     with (running(options, "kvnode", 3) as plain,
           running(options, "kvnode", 3, flags, "https") as secure):
-        yield rate_row("Random puts with TLS between members, against kvnode without",
-                       Pair(options, [plain, secure]).run(PUTS))
+        yield rate_row("Puts, 1,000 in flight, against kvnode without TLS",
+                       Pair(options.scaled(0.1), [plain, secure]).run(PUTS))
 
 
 def kubernetes(options: Options) -> Iterator[Row]:
     def workload_at(nodes: int) -> Workload:
-        return read_workload("kubernetes", nodes=nodes, duration=10 * options.seconds)
+        return read_workload("kubernetes", nodes=nodes, duration=options.seconds)
 
     run = Run(targets={}, cases=[])
-    with running(options, "etcd", 3) as etcd, running(options, "kvnode", 3) as kvnode:
-        sweep([etcd.sandbox, kvnode.sandbox], workload_at, parse_objectives("p99<100ms", []), run,
-              first=max(options.keys // 500, 100), most=options.keys // 10)
+    with both_running(options, 3) as sides:
+        take_turns(1, sides, lambda side: sweep(
+            [side.sandbox], workload_at, parse_objectives("p99<100ms", []), run,
+            first=max(options.keys // 500, 100), most=options.keys // 10))
     limits = " ".join(f"{name}: {found.limit}" for name, found in run.capacities.items())
     yield Row("Kubernetes nodes carried at p99 < 100 ms", "nodes",
-              *([capacity.load] for capacity in run.capacities.values()),
-              goal=4, note=limits)
+              *([capacity.load] for capacity in run.capacities.values()), note=limits)

@@ -65,8 +65,8 @@ def layout_rows(options: Options, page: Page, subfolders: int) -> Iterator[Row]:
         layout = f"in {subfolders} subfolders" if subfolders else "and no subfolder"
         for where, measure in (("server", server_ms), ("Chromium", partial(page_ms, page))):
             yield Row(f"Opening a folder with {options.keys:,} keys {layout}, against "
-                      f"{FEW_KEYS:,}: {where}", "ms", *alternate(options, consoles, measure),
-                      higher=False, goal=2)
+                      f"{FEW_KEYS:,}: {where}", "ms", *alternate(options.rounds, consoles, measure),
+                      higher=False)
         if subfolders:
             return
         idle, loaded, rates = [], [], []

@@ -27,7 +27,7 @@ SHAPE = ("--conns=10", "--clients=1000", "--key-size=56", "--val-size=256", "--k
 KEY = b"k" * 56
 
 
-def _execute(*words: object) -> tuple[str, resource.struct_rusage]:
+def execute(*words: object) -> tuple[str, resource.struct_rusage]:
     """Returns a command's output, and the resources that it used."""
     with subprocess.Popen([str(word) for word in words], stdout=subprocess.PIPE,
                           stderr=subprocess.STDOUT, text=True) as process:
@@ -56,17 +56,17 @@ def _command(side: Side, *words: str) -> list[str]:
 
 
 def _turn(side: Side, *words: str) -> Turn:
-    output, _ = _execute(*_command(side, *SHAPE, "-wjson", *words))
+    output, _ = execute(*_command(side, *SHAPE, "-wjson", *words))
     ((turn,),) = msgspec.json.decode(output.splitlines()[-1], type=Run).cases[0].turns.values()
     return turn
 
 
 def cpu(options: Options) -> Iterator[Row]:
     """Both tools send the same puts to kvnode. Python's start-up is left out."""
-    total = int(50_000 * options.seconds)
+    total = int(7000 * options.seconds)
 
     def theirs() -> float:
-        _, usage = _execute(
+        _, usage = execute(
             find("benchmark"), "put", "--endpoints", side.node.address, *SHAPE, f"--total={total}")
         return (usage.ru_utime + usage.ru_stime) / total * 1e6
 
@@ -75,18 +75,18 @@ def cpu(options: Options) -> Iterator[Row]:
 
     with running(options, "kvnode") as side:
         yield Row("CPU for each put, against etcd's `benchmark`", "µs",
-                  *alternate(options, [theirs, ours], call), higher=False, goal=0.15)
+                  *alternate(options.rounds, [theirs, ours], call), higher=False)
 
 
 def throughput(options: Options, server: str) -> Iterator[Row]:
     if not shutil.which("h2load"):
         raise RuntimeError("h2load is missing: install the package nghttp2-client")
-    duration, warm_up = f"{options.seconds * 500:.0f}ms", f"{options.seconds * 100:.0f}ms"
+    duration, warm_up = f"{options.seconds * 200:.0f}ms", f"{options.seconds * 40:.0f}ms"
 
     def theirs(method: str, body: bytes) -> float:
         path = options.folder / "request"
         path.write_bytes(struct.pack(">BI", 0, len(body)) + body)
-        output, _ = _execute(
+        output, _ = execute(
             "timeout", 60 + options.seconds, "h2load", "-c10", "-m100", "-D", duration,
             "--warm-up-time", warm_up, "-d", path, "-H", "content-type: application/grpc",
             "-H", "te: trailers", f"{side.target.urls[0]}/etcdserverpb.KV/{method}")
@@ -97,19 +97,20 @@ def throughput(options: Options, server: str) -> Iterator[Row]:
         return turn.operations[ALL].rate
 
     put = rpc_pb2.PutRequest(key=KEY, value=os.urandom(256))
-    with running(options, server) as side, side.target.client() as client:
+    name = "baseline" if server == "etcd" else server
+    with running(options, name) as side, side.target.client() as client:
         client.put(put.key, put.value)
         for method, request in (("Range", rpc_pb2.RangeRequest(key=KEY)), ("Put", put)):
             tools = partial(theirs, method, request.SerializeToString()), partial(ours, method)
             yield Row(f"{method} of one key on {server}, against h2load", "/s",
-                      *alternate(options, tools, call), goal=0.85)
+                      *alternate(options.rounds, tools, call))
 
 
 def memory(options: Options) -> Iterator[Row]:
     """With the default --seconds, this compares ten minutes with one."""
-    short, long = 30 * options.seconds, 300 * options.seconds
+    short, long = 4 * options.seconds, 40 * options.seconds
     with running(options, "kvnode") as side:
         command = _command(side, "ycsb-d", "--verify", "--streams=1", "--rate=20000",
                            f"--key-space-size={options.keys // 10}")
         peaks = [[_peak_mib(*command, f"--duration={seconds}s")] for seconds in (short, long)]
-    yield Row(f"Peak memory in {long:g} s, against {short:g} s", "MiB", *peaks, False, goal=1.1)
+    yield Row(f"Peak memory in {long:g} s, against {short:g} s", "MiB", *peaks, False)

@@ -10,9 +10,9 @@ from bench import (
     clusters,
     console,
     generator,
+    ordinary,
     pipelines,
     python_clients,
-    quiet,
     requests,
     sizing,
     storage,
@@ -30,48 +30,57 @@ class Group(NamedTuple):
 
 
 USUAL = {
-    "load": Group("Loading", [storage.load]),
-    "reads": Group("Reads", [
-        requests.reads, partial(requests.reads, native=True), requests.lists, requests.counts,
-        requests.mix,
+    "reads": Group("Linearizable reads, beside 100 puts a second",
+                   [partial(requests.whole_curve, kind="read")]),
+    "puts": Group("Puts", [partial(requests.whole_curve, kind="put")], continues=True),
+    "failover": Group("Failover", [clusters.failover], continues=True),
+}
+LARGE = {
+    "idle": Group("An idle cluster", [ordinary.idle_cpu]),
+    "light": Group("200 requests a second, half of them puts", [ordinary.light_load]),
+    "requests": Group("Other requests", [
+        requests.lists, requests.mix, requests.swaps, requests.watch_events, requests.leases,
+        requests.native_puts,
     ], continues=True),
-    "writes": Group("Writes", [
-        requests.paced_puts, requests.single_puts, requests.puts, requests.native_puts,
-        requests.swaps, requests.watch_events, requests.leases,
-    ], continues=True),
-    "restart": Group("Restart", [storage.restart], continues=True),
-    "large_values": Group("Large values", [
-        partial(storage.other_load, part=0.15, value_size=5000, goal=1.5),
+    "etcd_benchmark": Group("etcd's own `benchmark`, on an empty store without a watch",
+                            [requests.etcd_benchmark]),
+    "distant": Group("A round trip of 2 ms between the members", [ordinary.distant_members]),
+    "tls": Group("TLS between the members", [clusters.tls]),
+    "kubernetes": Group("The load of Kubernetes", [clusters.kubernetes]),
+    "catch_up": Group("Catching up, with a million keys", [clusters.puts_beside_catch_up]),
+    "load": Group("One member: loading", [
+        partial(storage.load, part=1, value_size=256),
+        partial(storage.load, part=0.15, value_size=5000),
     ]),
-    "cluster": Group("Three members", [
-        partial(measure, members=3)
-        for measure in (requests.reads, requests.single_puts, requests.puts, requests.native_puts)
+    "compaction": Group("One member: writing and cleaning", [
+        partial(storage.compacted_puts, part=1, value_size=256),
+        partial(storage.compacted_puts, part=0.1, value_size=8192),
     ]),
-    "failover": Group("Failover of three members", [clusters.failover], continues=True),
+    "maintenance": Group("One member with a million keys: maintenance", [
+        storage.snapshots, storage.puts_beside_defragmentation, storage.restart,
+    ]),
+    "sizing": Group("One member under a memory limit", [
+        partial(sizing.under_limit, limit_mib=mib) for mib in (160, 512, 2048)
+    ]),
+    "pipelines": Group("Configuration pipelines", [pipelines.rows]),
+}
+BY_NAME = {
+    "beyond_memory": Group("One member with more data than memory", [storage.beyond_memory]),
+}
+PUBLISHED = USUAL | LARGE | BY_NAME
+BUILDS = {
+    "builds": Group("Two builds", [
+        partial(requests.ends_of_curves, members=count) for count in (1, 3)
+    ]),
+}
+FOR_DEVELOPERS = {
+    "many_keys": Group("Many keys", [partial(storage.load, part=5, value_size=256)]),
     "generator": Group("The load generator", [
         generator.cpu,
         *(partial(generator.throughput, server=name) for name in ("etcd", "kvnode")),
     ]),
-    "python_clients": Group("Python clients, on a small store", [python_clients.rows]),
-}
-LARGE = {
-    "snapshots": Group("Snapshots", [storage.snapshots]),
-    "compaction": Group("Compaction", [requests.puts_beside_compaction], continues=True),
-    "defragmentation": Group(
-        "Defragmentation", [requests.puts_beside_defragmentation], continues=True),
-    "catch_up": Group("Catching up", [clusters.puts_beside_catch_up], continues=True),
-    "many_keys": Group("Many keys", [
-        partial(storage.other_load, part=5, value_size=256, goal=2.5),
-    ]),
-    "pipelines": Group("Configuration pipelines", [pipelines.rows]),
-    "console": Group("The console", [console.rows]),
-    "idle": Group("Idle servers", [partial(quiet.idle_cpu, members=count) for count in (1, 3)]),
-    "sizing": Group("Under a memory limit", [
-        partial(sizing.under_limit, limit_mib=mib) for mib in (160, 512, 2048)
-    ]),
-    "tls": Group("TLS between three members", [clusters.tls]),
-    "kubernetes": Group("Kubernetes on three members", [clusters.kubernetes]),
     "generator_memory": Group("The load generator's memory", [generator.memory]),
+    "python_clients": Group("Python clients, on a small store", [python_clients.rows]),
+    "console": Group("The console", [console.rows]),
 }
-ONLY_BY_NAME = {"beyond_memory": Group("More data than memory", [storage.beyond_memory])}
-GROUPS = USUAL | LARGE | ONLY_BY_NAME
+GROUPS = PUBLISHED | BUILDS | FOR_DEVELOPERS

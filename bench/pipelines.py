@@ -91,15 +91,15 @@ def import_rows(folder: Path, keys: int, rounds: int) -> Iterator[Row]:
             same.append(run_import(node, original, 0))
             changed.append(run_import(node, edited, edits))
 
-    def speed_row(name: str, baseline: list[float], runs: list[Run], goal: float) -> Row:
-        return Row(name=name, unit="keys/s", baseline=baseline, higher=True, goal=goal,
+    def speed_row(name: str, baseline: list[float], runs: list[Run]) -> Row:
+        return Row(name=name, unit="keys/s", baseline=baseline, higher=True,
                    kvnode=[keys / run.seconds for run in runs])
 
     first_rates = [keys / run.seconds for run in first]
-    yield speed_row(f"first import of {keys:,} keys, against the Go feeder", fed, first, 2)
-    yield speed_row("again, 0 keys written, against the first", first_rates, same, 1)
-    yield speed_row(f"again, {edits:,} keys written, against the first", first_rates, changed, 1)
-    yield Row(name="peak memory of the import", unit="MB", baseline=[], higher=False, goal=300,
+    yield speed_row(f"first import of {keys:,} keys, against the Go feeder", fed, first)
+    yield speed_row("again, 0 keys written, against the first", first_rates, same)
+    yield speed_row(f"again, {edits:,} keys written, against the first", first_rates, changed)
+    yield Row(name="peak memory of the import", unit="MB", baseline=[], higher=False,
               kvnode=[max(run.megabytes for run in runs)
                       for runs in zip(first, same, changed, strict=True)])
 
@@ -125,7 +125,7 @@ def publication_row(folder: Path, keys: int, rounds: int) -> Row:
             waits.append(longest)
         assert client.status().raft_term == term and not lease.lost
     return Row(name=f"longest put during a publication of {keys:,} keys, three members", unit="s",
-               baseline=[], kvnode=waits, higher=False, goal=1)
+               baseline=[], kvnode=waits, higher=False)
 
 
 def rows(options: Options) -> Iterator[Row]:

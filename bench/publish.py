@@ -8,37 +8,30 @@ from __future__ import annotations
 
 import re
 import subprocess
+from collections.abc import Mapping
 from pathlib import Path
 from statistics import median
 
-from bench.groups import GROUPS
+from bench.chart import chart
+from bench.clusters import FROZEN, KILLED
+from bench.groups import PUBLISHED
+from bench.requests import IN_FLIGHT, point_name
 from bench.rows import FULL_KEYS, HEAD, ROOT, Row, read_rows, results_path, save_rows
 
-PUTS = "Random puts, 1,000 in flight"
-READS = "Random reads, 1,000 in flight, beside 1,000 puts/s"
-BARS = {
-    ("reads", READS): "Reads, 1 member",
-    ("cluster", READS): "Reads, 3 members",
-    ("writes", PUTS): "Writes, 1 member",
-    ("cluster", PUTS): "Writes, 3 members",
-    ("writes", "Compare-and-swap on 20,000 of the keys"): "Compare-and-swap",
-    ("writes", "Events to 100 watches, from 10 writers"): "Watch events",
-    ("load", f"Load of {FULL_KEYS:,} keys, by Txns of 100 puts"): "Bulk load",
-    ("writes", "Random puts, one at a time, at the leader"): "Writes, one at a time",
+PANELS = {
+    title: [(f"{kind}s", point_name(kind, clients) + ending) for clients in IN_FLIGHT]
+    for title, kind, ending in (
+        ("Puts per second", "put", ""), ("Linearizable reads per second", "read", ""),
+        ("Put latency, p99 in ms", "put", ": p99"), ("Read latency, p99 in ms", "read", ": p99"))
 }
-CLAIMS = {
-    ("cluster", PUTS): "- handles **{ratio:.1f} times as many writes** as etcd 3.7.1,",
-    ("cluster", READS): "- handles **{ratio:.1f} times as many linearizable reads**,",
-    ("failover", "No writes after kill -9 of the leader"):
-        "- accepts writes again **{kvnode:,.0f} ms after the leader is killed**, where etcd takes "
-        "{baseline:,.0f} ms.",
-}
-LEFT, TOP, STEP, LONGEST = 190, 45, 30, 540     # pixels
+"""The group and the name of each point of the README's curves."""
+FAILOVERS = [("failover", KILLED), ("failover", FROZEN)]
+README_ROWS = {*FAILOVERS, *(key for keys in PANELS.values() for key in keys)}
 
 
 def tables(rows: list[Row]) -> str:
     sections = []
-    for name, group in GROUPS.items():
+    for name, group in PUBLISHED.items():
         if own := [row for row in rows if row.group == name]:
             conditions = "; ".join(dict.fromkeys(row.conditions for row in own))
             lines = "\n".join(row.markdown() for row in own)
@@ -46,44 +39,31 @@ def tables(rows: list[Row]) -> str:
     return "\n\n".join(sections)
 
 
-def chart(ratios: dict[str, float]) -> str:
-    scale, bottom = LONGEST / max(1, *ratios.values()), TOP + STEP * len(ratios)
-    svg = [
-        f'<svg xmlns="http://www.w3.org/2000/svg" width="800" height="{bottom + 28}" '
-        'font-family="sans-serif" font-size="14" fill="#1f2937">',
-        '<rect width="100%" height="100%" fill="#fff"/>',
-        f'<text x="{LEFT}" y="25" font-weight="bold">Throughput relative to etcd: gRPC, a million '
-        "keys, a watch open</text>",
-    ]
-    etcd = round(LEFT + scale)
-    for y, (label, ratio) in zip(range(TOP, bottom, STEP), ratios.items(), strict=True):
-        width = round(ratio * scale)
-        svg += [
-            f'<text x="{LEFT - 10}" y="{y + 16}" text-anchor="end">{label}</text>',
-            f'<rect x="{LEFT}" y="{y}" width="{width}" height="22" fill="#60a5fa"/>',
-            f'<text x="{max(LEFT + width, etcd) + 8}" y="{y + 16}">{ratio:.1f} ×</text>',
-        ]
-    svg += [
-        f'<path d="M{etcd} {TOP - 6}V{bottom}" stroke="#1f2937" stroke-dasharray="4 3"/>',
-        f'<text x="{etcd}" y="{bottom + 16}" text-anchor="middle">etcd = 1</text>',
-        "</svg>\n",
-    ]
-    return "\n".join(svg)
+def summary(rows: Mapping[tuple[str, str], Row]) -> str:
+    """Returns the README's table of throughput, and its sentence on failover."""
+    lines = [["requests in flight", *(f"{count:,}" for count in IN_FLIGHT)]]
+    lines.append(["---"] * len(lines[0]))
+    for title, keys in PANELS.items():
+        if rows[keys[0]].higher:
+            lines.append([f"{title}, kvnode / etcd", *(f"{rows[key].ratio:.2f}" for key in keys)])
+    killed, frozen = (f"{median(rows[key].kvnode):,.0f} ms (etcd: "
+                      f"{median(rows[key].baseline):,.0f} ms)" for key in FAILOVERS)
+    return ("".join(f"| {' | '.join(cells)} |\n" for cells in lines)
+            + f"\nWrites pause for {killed} after kill -9 of the leader, and for\n"
+            f"{frozen} after the leader freezes.")
 
 
 def publish(results: Path, root: Path) -> None:
     """Updates the documents under `root`. It exits if the README needs a row that is missing."""
     published = root / "docs/benchmarks.json"
-    save_rows(published, read_rows(results))
+    save_rows(published, [row for row in read_rows(results) if row.group in PUBLISHED])
     rows = {(row.group, row.name): row for row in read_rows(published)}
     _replace_figures(root / "docs/benchmarks.md", tables(list(rows.values())))
-    if missing := sorted({group for group, _ in (BARS | CLAIMS).keys() - rows.keys()}):
+    if missing := sorted({group for group, _ in README_ROWS - rows.keys()}):
         raise SystemExit(f'The README needs more rows: run make bench ARGS="{" ".join(missing)}"')
-    _replace_figures(root / "README.md", "\n".join(
-        claim.format(ratio=rows[key].ratio, kvnode=median(rows[key].kvnode),
-                     baseline=median(rows[key].baseline)) for key, claim in CLAIMS.items()))
+    _replace_figures(root / "README.md", summary(rows))
     (root / "docs/images/benchmark.svg").write_text(
-        chart({label: rows[key].ratio for key, label in BARS.items()}))
+        chart({title: [rows[key] for key in keys] for title, keys in PANELS.items()}, IN_FLIGHT))
     if (report := results.with_suffix(".html")).exists():
         subprocess.run(
             ["chromium", "--headless", "--no-sandbox", "--disable-gpu", "--hide-scrollbars",

@@ -5,7 +5,7 @@ A measurement is a function that takes `Options` and yields rows.
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from math import isfinite
 from pathlib import Path
 from statistics import median
@@ -28,6 +28,12 @@ class Options:
     rounds: int
     folder: Path
     node_flags: tuple[str, ...] = ()
+    other_build: Path | None = None
+    """A built checkout of kvnode that is the baseline, instead of etcd."""
+
+    def scaled(self, part: float) -> Options:
+        """Returns these options with `part` times as many keys."""
+        return replace(self, keys=round(self.keys * part))
 
 
 class Row(msgspec.Struct):
@@ -39,8 +45,6 @@ class Row(msgspec.Struct):
     kvnode: list[float]
     higher: bool = True
     """Whether a higher value is better."""
-    goal: float | None = None
-    """A bound on the ratio, or on the value if there is no baseline."""
     note: str = ""
     group: str = ""
     conditions: str = ""
@@ -53,22 +57,17 @@ class Row(msgspec.Struct):
     def markdown(self) -> str:
         """Returns the row as a line below HEAD."""
         found = ratios(self.kvnode, self.baseline)
-        sign = 1 if self.higher else -1
         remarks = [self.note] if self.note else []
-        if self.goal is not None:
-            met = sign * median(found or self.kvnode) >= sign * self.goal
-            remarks.insert(0, f"goal {'≥' if self.higher else '≤'} {self.goal:.3g}: "
-                              f"{'met' if met else '**missed**'}")
-        elif found and sign * self.ratio < sign:
+        if found and (self.ratio < 1 if self.higher else self.ratio > 1):
             remarks.insert(0, "**baseline ahead**")
         cells = (self.name, spread(self.baseline, self.unit), spread(self.kvnode, self.unit),
                  spread(found), "; ".join(remarks))
         return f"| {' | '.join(cells)} |"
 
 
-def results_path(keys: int) -> Path:
-    """Each size has its own file, so that a small trial never replaces a full run."""
-    return ROOT / "build" / "bench" / f"results-{keys}.json"
+def results_path(keys: int, baseline: str = "etcd") -> Path:
+    """Each size and baseline has its own file, so that a trial never replaces a full run."""
+    return ROOT / "build" / "bench" / f"{baseline}-{keys}.json"
 
 
 def read_rows(path: Path) -> list[Row]:

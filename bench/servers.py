@@ -1,43 +1,49 @@
-"""Runs etcd and kvnode side by side, loads them with `kvnode bench`, and meters what that costs.
+"""Runs a baseline and kvnode side by side, loads them with `kvnode bench`, and meters the cost.
 
 Both have their default durability, and the same raised quota.
+
+Invariants:
+  1. During a side's turn the other is paused. So each does its background work in its own turns.
+  2. The side that goes first changes with every round.
+  3. A side's first URL is its leader at the start of the turn, so a sole client uses the leader.
 """
 
 from __future__ import annotations
 
 import os
-import re
-import time
+import signal
 from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import Future, ThreadPoolExecutor
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Any, NamedTuple, TypeVar
-from urllib.request import urlopen
 
 import numpy as np
 
+from bench import other_build
+from bench.delay import delayed_peers
 from bench.rows import Options, Row
-from kvnode.base.limits import MEMTABLE_BYTES_DEFAULT
 from kvnode.loadgen.recorder import Errors, Recorder
 from kvnode.loadgen.results import ALL, Turn
 from kvnode.loadgen.sandbox import Sandbox
 from kvnode.loadgen.target import Target
 from kvnode.loadgen.turn import Observer
 from kvnode.loadgen.workload import Workload, build_workload
-from kvnode.storage.flusher import TABLE_PART
 from tests.support.cluster import Cluster, EtcdCluster
+from tests.support.process import Server
 
 T = TypeVar("T")
 
+SIDES = ("baseline", "kvnode")
+PUTS = {"put": {"kind": "put"}}
 QUOTA_FLAG = f"--quota-backend-bytes={128 << 30}"
 TIMEOUT_SECONDS = 60.0
 START_SECONDS = 1800.0
+WARM_UP_PART = 0.1
 SECTOR_BYTES = 512
-FULL_TABLE_BYTES = 0.85 * TABLE_PART * MEMTABLE_BYTES_DEFAULT
 
 
 class Metered(NamedTuple):
@@ -46,7 +52,6 @@ class Metered(NamedTuple):
     turn: Turn
     revisions: int
     cpu_seconds: float
-    device_bytes: int
 
 
 class _Starter(Observer):
@@ -68,18 +73,32 @@ class Side:
         self.name = name
         self.cluster = cluster
         self.node = cluster.nodes[0]
-        self.target = Target(
-            name, [f"http://{node.address}" for node in cluster.nodes], TIMEOUT_SECONDS)
+        self.target = Target(name, urls_of(cluster.nodes), TIMEOUT_SECONDS)
         self.sandbox = Sandbox(self.target, parent="/registry/", compact=True, keep=True)
+
+    def pause(self) -> None:
+        """Stops all processes until `resume`."""
+        for node in self.cluster.nodes:
+            send_signal(node, signal.SIGSTOP)
+
+    def resume(self) -> None:
+        """Lets all processes go on, and waits until every member serves a linearizable read."""
+        for node in self.cluster.nodes:
+            send_signal(node, signal.SIGCONT)
+        for url in self.target.urls:
+            with self.target.client(url) as client:
+                client.get("any")
+        leader = self.cluster.leader()
+        self.target.urls = urls_of(sorted(self.cluster.nodes, key=lambda node: node is not leader))
 
     def run(self, workload: Workload, **target_changes: Any) -> Metered:
         """Runs one turn. `target_changes` apply to the load's connections."""
         self.sandbox.target = replace(self.target, **target_changes)
-        before = self._counters()
+        revision, cpu = self.sandbox.revision(), self._cpu_seconds()
         turn = self.sandbox.run(workload)
         if not turn.operations[ALL].count or turn.reached_quota:
             raise RuntimeError(f"{self.name}: {turn.operations[ALL].errors} {turn.notes}")
-        return Metered(turn, *(b - a for a, b in zip(before, self._counters(), strict=True)))
+        return Metered(turn, self.sandbox.revision() - revision, self._cpu_seconds() - cpu)
 
     def run_beside(
         self, action: Callable[[], object], workload: Workload, **target_changes: Any
@@ -95,25 +114,23 @@ class Side:
         starter.started.result()
         return metered
 
-    def memtable_bytes(self) -> float:
-        """Returns what kvnode has not flushed yet. For etcd it is 0."""
-        with urlopen(f"{self.target.urls[0]}/metrics", timeout=TIMEOUT_SECONDS) as page:
-            found = re.search(rb"(?m)^kvnode_memtable_bytes (\S+)", page.read())
-        return float(found[1]) if found else 0.0
-
-    def wait_flushed(self) -> int:
-        """Waits until the memtables are flushed. Returns the bytes written meanwhile."""
-        before = _device_bytes(self.node.data_dir)
-        while self.memtable_bytes():
-            time.sleep(0.2)
-        return _device_bytes(self.node.data_dir) - before
-
-    def _counters(self) -> tuple[int, float, int]:
-        cpu = sum(node.cpu_seconds() for node in self.cluster.nodes if node.running())
-        return self.sandbox.revision(), cpu, _device_bytes(self.node.data_dir)
+    def _cpu_seconds(self) -> float:
+        return sum(node.cpu_seconds() for node in self.cluster.nodes if node.running())
 
 
-def _device_bytes(folder: Path) -> int:
+def urls_of(nodes: Sequence[Any]) -> list[str]:
+    """Returns the gRPC URLs of members."""
+    return [f"http://{node.address}" for node in nodes]
+
+
+def send_signal(node: Server, number: int) -> None:
+    """Sends a signal to all processes of a member, if it runs."""
+    for pid in node.pids() if node.running() else ():
+        with suppress(ProcessLookupError):
+            os.kill(pid, number)
+
+
+def device_bytes(folder: Path) -> int:
     """Returns what all programs have written to the folder's device, or 0 if it has none."""
     os.sync()
     device = folder.stat().st_dev
@@ -123,19 +140,61 @@ def _device_bytes(folder: Path) -> int:
 
 @contextmanager
 def running(
-    options: Options, name: str, members: int = 1, flags: Sequence[str] = (), scheme: str = "http"
+    options: Options, name: str, members: int = 1, flags: Sequence[str] = (), scheme: str = "http",
+    round_trip: float = 0.0,
 ) -> Iterator[Side]:
-    """Starts an empty "etcd" or "kvnode". `scheme` is that of the URLs between the members."""
-    kind, own_flags = (EtcdCluster, ()) if name == "etcd" else (Cluster, options.node_flags)
-    with TemporaryDirectory(dir=options.folder.parent) as folder:
+    """Starts an empty "baseline" or "kvnode".
+
+    `scheme` and `round_trip`, in seconds, are those of the connections between the members.
+    """
+    is_etcd = name == "baseline" and not options.other_build
+    kind, own_flags = (EtcdCluster, ()) if is_etcd else (Cluster, options.node_flags)
+    with ExitStack() as stack:
+        folder = stack.enter_context(TemporaryDirectory(dir=options.folder.parent))
         cluster = kind(Path(folder), members, QUOTA_FLAG, *flags, *own_flags, scheme=scheme)
-        try:
-            cluster.start()
-            side = Side(name, cluster)
-            with side.sandbox:
-                yield side
-        finally:
-            cluster.kill()
+        if name == "baseline" and options.other_build:
+            for node in cluster.nodes:
+                other_build.switch_to(options.other_build, node)
+        if round_trip:
+            stack.enter_context(delayed_peers(cluster.nodes, round_trip))
+        stack.callback(cluster.kill)
+        cluster.start()
+        side = Side("etcd" if is_etcd else name, cluster)
+        stack.enter_context(side.sandbox)
+        for node in cluster.nodes:
+            stack.callback(send_signal, node, signal.SIGCONT)
+        yield side
+
+
+@contextmanager
+def both_running(options: Options, members: int = 1, **how: Any) -> Iterator[list[Side]]:
+    """Starts both sides. The arguments are those of `running`."""
+    with ExitStack() as stack:
+        yield [stack.enter_context(running(options, name, members, **how)) for name in SIDES]
+
+
+def alternate(rounds: int, sides: Sequence[Any], measure: Callable[[Any], T]) -> list[list[T]]:
+    """Measures each side once in each round. Returns a list of results for each side."""
+    results: list[list[T]] = [[] for _ in sides]
+    order = list(zip(sides, results, strict=True))
+    for _ in range(rounds):
+        for side, own in order:
+            own.append(measure(side))
+        order.reverse()
+    return results
+
+
+def take_turns(rounds: int, sides: Sequence[Side], measure: Callable[[Side], T]) -> list[list[T]]:
+    """Like `alternate`, but only the measured side runs. The others stay paused afterwards."""
+    def alone(side: Side) -> T:
+        for other in sides:
+            if other is not side:
+                other.pause()
+        os.sync()
+        side.resume()
+        return measure(side)
+
+    return alternate(rounds, sides, alone)
 
 
 class Pair:
@@ -149,7 +208,7 @@ class Pair:
         load = {"kind": "batch", "txn_ops": 100, "distribution": "sequential"}
         workload = self.workload(
             {"load": load}, clients=50, total=-(-options.keys // 100), duration=0, warm_up=0)
-        self.loads = [[side.run(workload)] for side in sides]
+        self.loads = take_turns(1, sides, lambda side: side.run(workload))
         if any(one.turn.operations["load"].keys != options.keys for (one,) in self.loads):
             raise RuntimeError("not all keys were loaded")
 
@@ -158,84 +217,76 @@ class Pair:
         self._seed += 1
         return build_workload({
             "keys": self._keys, "operations": operations, "watchers": [{}], "clients": 1000,
-            "conns": 10, "duration": self.options.seconds, "warm_up": self.options.seconds / 4,
-            "seed": self._seed, **fields})
+            "conns": 9, "duration": self.options.seconds,
+            "warm_up": WARM_UP_PART * self.options.seconds, "seed": self._seed, **fields})
 
     def rewrite(self, side: Side, keys: int, **target_changes: Any) -> None:
         """Gives about `keys` random keys a new value."""
         side.run(self.workload({"rewrite": {"kind": "batch", "txn_ops": 100}}, clients=50,
                                total=keys // 100 + 1, duration=0, warm_up=0), **target_changes)
 
-    def fill_memtable(self, side: Side) -> None:
-        """Writes until kvnode's memtable is nearly full. A small store gets fewer writes."""
-        for _ in range(30 if side.name == "kvnode" else 0):
-            if side.memtable_bytes() < FULL_TABLE_BYTES:
-                self.rewrite(side, self.options.keys // 100)
+    def turns(self, measure: Callable[[Side], T]) -> list[list[T]]:
+        """Measures the sides in turns. Returns a list of results for each side."""
+        return take_turns(self.options.rounds, self.sides, measure)
 
     def run(
-        self, operations: dict[str, Any], native: bool = False, full_memtable: bool = False,
-        **fields: Any,
+        self, operations: dict[str, Any], native: bool = False, **fields: Any
     ) -> list[list[Metered]]:
-        """Lets the sides take turns. With `native`, kvnode is loaded over ZeroMQ."""
+        """Lets the sides take turns at a workload. With `native`, kvnode is loaded over ZeroMQ."""
         def turn(side: Side) -> Metered:
-            if full_memtable:
-                self.fill_memtable(side)
             workload = self.workload(operations, **fields)
-            if native and side.name == "kvnode":
+            if native and side.name != "etcd":
                 return side.run(workload, urls=side.cluster.endpoints.split(","))
             return side.run(workload)
 
-        return alternate(self.options, self.sides, turn)
-
-
-def alternate(options: Options, sides: Sequence[Any], measure: Callable[[Any], T]) -> list[list[T]]:
-    """Measures each side once in each round. Returns a list of results for each side."""
-    rounds = [[measure(side) for side in sides] for _ in range(options.rounds)]
-    return [list(results) for results in zip(*rounds, strict=True)]
+        return self.turns(turn)
 
 
 def row(
     name: str, unit: str, results: list[list[Metered]], value: Callable[[Metered], float],
-    higher: bool = True, goal: float | None = None,
+    higher: bool = True,
 ) -> Row:
     """Makes a row from the turns of both sides. Its note tells what might distort it."""
     notes = []
-    for side, turns in zip(("baseline", "kvnode"), results, strict=True):
+    for side, turns in zip(SIDES, results, strict=True):
         if failed := sum(figures.failed for one in turns
                          for name, figures in one.turn.operations.items() if name != ALL):
             notes.append(f"{side}: {failed:,} errors")
         if sum(one.turn.generator_limited for one in turns) > len(turns) / 2:
             notes.append(f"{side}: the generator was the limit")
     baseline, kvnode = ([value(one) for one in turns] for turns in results)
-    return Row(name, unit, baseline, kvnode, higher, goal, note="; ".join(notes))
+    return Row(name, unit, baseline, kvnode, higher, "; ".join(notes))
 
 
-def rate_row(
-    name: str, results: list[list[Metered]], operation: str = ALL, goal: float | None = None
-) -> Row:
+def rate_row(name: str, results: list[list[Metered]], operation: str = ALL) -> Row:
     """Makes a row of requests or events per second."""
-    return row(name, "/s", results, lambda one: one.turn.operations[operation].rate, goal=goal)
+    return row(name, "/s", results, lambda one: one.turn.operations[operation].rate)
 
 
-def p99_row(
-    name: str, results: list[list[Metered]], operation: str = ALL, goal: float | None = None
+def latency_row(
+    name: str, results: list[list[Metered]], operation: str = ALL, percentile: int = 99
 ) -> Row:
-    """Makes a row of the 99th percentile of latency."""
-    return row(name, "ms", results, lambda one: one.turn.operations[operation].latency(99) * 1000,
-               higher=False, goal=goal)
+    """Makes a row of a percentile of latency, which it adds to the name."""
+    return row(f"{name}: p{percentile}", "ms", results,
+               lambda one: one.turn.operations[operation].latency(percentile) * 1000, higher=False)
 
 
 _shared = ExitStack()
-_pairs: dict[int, Pair] = {}
+_pairs: dict[tuple[int, int], Pair] = {}
 
 
 def filled(options: Options, members: int = 1) -> Pair:
-    """Returns etcd and kvnode with keys. Filling is slow, so they run until `stop_filled`."""
-    if members not in _pairs:
+    """Returns both sides with keys. Filling is slow, so they stay until another size is needed."""
+    size = options.keys, members
+    if size not in _pairs:
         stop_filled()
-        _pairs[members] = Pair(options, [_shared.enter_context(running(options, name, members))
-                                         for name in ("etcd", "kvnode")])
-    return _pairs[members]
+        _pairs[size] = Pair(options, _shared.enter_context(both_running(options, members)))
+    return _pairs[size]
+
+
+def ordinary_cluster(options: Options) -> Pair:
+    """Returns both sides with three members, and a tenth of the keys."""
+    return filled(options.scaled(0.1), 3)
 
 
 def stop_filled() -> None:

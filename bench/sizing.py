@@ -4,9 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from bench.requests import PUTS
 from bench.rows import Options, Row
-from bench.servers import Pair, running
+from bench.servers import PUTS, Pair, running
 from kvnode.base.limits import MIB
 from kvnode.loadgen.results import ALL
 

@@ -1,4 +1,4 @@
-"""Loading, memory, restarts and snapshots of a single member."""
+"""A single member with much data: loading, cleaning, restarts and snapshots."""
 
 from __future__ import annotations
 
@@ -6,50 +6,88 @@ import shutil
 import subprocess
 import time
 from collections.abc import Iterator
-from dataclasses import replace
 from pathlib import Path
 from statistics import mean
+from typing import NamedTuple
 
-from bench.requests import PUTS
 from bench.rows import Options, Row
-from bench.servers import START_SECONDS, Pair, Side, alternate, filled, row, running
+from bench.servers import (
+    PUTS,
+    SIDES,
+    START_SECONDS,
+    Metered,
+    Pair,
+    Side,
+    alternate,
+    both_running,
+    device_bytes,
+    filled,
+    latency_row,
+    rate_row,
+    running,
+)
 from kvnode.base.limits import MIB
 from tests.support.etcd import find
 from tests.support.node import CLI
 
 
-def load(options: Options) -> Iterator[Row]:
-    yield from _load_rows(filled(options), f"{options.keys:,} keys", 3, 2, 0.3)
+class Loaded(NamedTuple):
+    """What a load cost. The time and the bytes include the clean stop after it."""
+
+    keys_per_second: float
+    device_mib: float
+    memory_mib: float
 
 
-def other_load(options: Options, part: float, value_size: int, goal: float) -> Iterator[Row]:
-    """Loads `part` times the usual number of keys into new servers."""
-    options = replace(options, keys=round(options.keys * part))
-    with running(options, "etcd") as etcd, running(options, "kvnode") as kvnode:
-        pair = Pair(options, [etcd, kvnode], value_size)
-        yield from _load_rows(pair, f"{options.keys:,} values of {value_size:,} bytes", goal)
+def load(options: Options, part: float, value_size: int) -> Iterator[Row]:
+    """Loads `part` times the usual number of keys into a new server in each turn."""
+    options = options.scaled(part)
+
+    def turn(name: str) -> Loaded:
+        with running(options, name) as side:
+            before = device_bytes(options.folder)
+            ((one,),) = Pair(options, [side], value_size).loads
+            used = side.node.memory()
+            seconds = one.turn.operations["load"].seconds + side.node.stop()
+            return Loaded(options.keys / seconds, (device_bytes(options.folder) - before) / MIB,
+                          (used.pss_anon + used.pss_shmem) / MIB)
+
+    rates, written, memory = zip(
+        *(map(list, zip(*turns, strict=True)) for turns in alternate(options.rounds, SIDES, turn)),
+        strict=True)
+    what = f"{options.keys:,} values of {value_size:,} bytes"
+    yield Row(f"Load of {what}, by Txns of 100 puts", "keys/s", *rates)
+    if all(written[0]):
+        yield Row(f"Written to the device for {what}", "MiB", *written, higher=False)
+    yield Row(f"Anonymous and shared memory with {what}", "MiB", *memory, higher=False)
 
 
-def _load_rows(
-    pair: Pair, what: str, rate_goal: float, device_goal: float | None = None,
-    memory_goal: float | None = None,
-) -> Iterator[Row]:
-    used = [side.node.memory() for side in pair.sides]
-    yield row(f"Load of {what}, by Txns of 100 puts", "keys/s", pair.loads,
-              lambda one: one.turn.operations["load"].key_rate, goal=rate_goal)
-    if pair.loads[0][0].device_bytes:
-        written = ([(one.device_bytes + side.wait_flushed()) / MIB]
-                   for side, (one,) in zip(pair.sides, pair.loads, strict=True))
-        yield Row("Written to the device by that load", "MiB", *written, False, device_goal)
-    yield Row("Memory after that load, anonymous and shared", "MiB",
-              *([(one.pss_anon + one.pss_shmem) / MIB] for one in used), False, memory_goal)
-    yield Row("Memory after that load, with mapped files", "MiB",
-              *([one.pss / MIB] for one in used), higher=False)
+def compacted_puts(options: Options, part: float, value_size: int) -> Iterator[Row]:
+    """A turn has three compactions. The warm-up has one more, so the cleaning is under way."""
+    options = options.scaled(part)
+    every = 2 * options.seconds / 3
+    operations = PUTS | {"compact": {"kind": "compact", "every": every}}
+    with both_running(options) as sides:
+        results = Pair(options, sides, value_size).run(
+            operations, warm_up=every, duration=3 * every)
+    yield rate_row(f"Puts of {value_size:,} bytes on {options.keys:,} keys, 1,000 in flight, "
+                   f"compacted every {every:.3g} s", results, "put")
+
+
+def puts_beside_defragmentation(options: Options) -> Iterator[Row]:
+    pair = filled(options)
+
+    def turn(side: Side) -> Metered:
+        workload = pair.workload(PUTS, rate=500, clients=10_000)
+        with side.target.client() as client:
+            return side.run_beside(client.defragment, workload, timeout=START_SECONDS)
+
+    yield latency_row("Puts at 500/s beside a defragmentation", pair.turns(turn))
 
 
 def beyond_memory(options: Options) -> Iterator[Row]:
     """Loads 30 GB at full size. It takes about twice as much disk."""
-    options = replace(options, keys=3 * options.keys)
+    options = options.scaled(3)
     what = f"{options.keys:,} values of 10 KB"
     with running(options, "kvnode") as side:
         ((loaded,),) = Pair(options, [side], 10_000).loads
@@ -64,12 +102,11 @@ def restart(options: Options) -> Iterator[Row]:
     pair = filled(options)
 
     def after_writes(side: Side) -> float:
-        side.sandbox.run(pair.workload(PUTS, warm_up=0, duration=options.seconds / 2))
-        pair.fill_memtable(side)
+        pair.rewrite(side, options.keys // 10)
         return _restart_seconds(side)
 
-    yield Row("Restart after kill -9 with a full memtable, to the first read", "s",
-              *alternate(options, pair.sides, after_writes), higher=False, goal=0.5)
+    yield Row("From kill -9 after a burst of writes, to the first read", "s",
+              *pair.turns(after_writes), higher=False)
 
 
 def _restart_seconds(side: Side) -> float:
@@ -84,10 +121,10 @@ def _restart_seconds(side: Side) -> float:
 def snapshots(options: Options) -> Iterator[Row]:
     """Each side uses its own commands."""
     def seconds(side: Side, etcd_program: str, *words: str | Path) -> float:
-        program = [find(etcd_program)] if side.name == "etcd" else CLI
+        program = [find(etcd_program)] if side.name == "etcd" else side.node.argv[: len(CLI)]
         started = time.monotonic()
         subprocess.run([*program, "snapshot", *words, options.folder / side.name], check=True,
-                       capture_output=True, timeout=START_SECONDS)
+                       env=side.node.env, capture_output=True, timeout=START_SECONDS)
         return time.monotonic() - started
 
     def save(side: Side) -> float:
@@ -97,6 +134,6 @@ def snapshots(options: Options) -> Iterator[Row]:
         shutil.rmtree(options.folder / "restored", ignore_errors=True)
         return seconds(side, "etcdutl", "restore", "--data-dir", options.folder / "restored")
 
-    sides = filled(options).sides
-    yield Row("Snapshot save", "s", *alternate(options, sides, save), higher=False)
-    yield Row("Snapshot restore", "s", *alternate(options, sides, restore), higher=False)
+    pair = filled(options)
+    yield Row("Snapshot save", "s", *pair.turns(save), higher=False)
+    yield Row("Snapshot restore", "s", *pair.turns(restore), higher=False)

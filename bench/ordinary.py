@@ -1,0 +1,57 @@
+"""An ordinary day: a cluster that is idle or lightly loaded, or whose members are far apart."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Iterator
+from dataclasses import replace
+from pathlib import Path
+
+from bench.requests import curve
+from bench.rows import Options, Row
+from bench.servers import Pair, Side, both_running, latency_row, ordinary_cluster, row
+
+IDLE_KEYS = 1000
+SETTLE_SECONDS = 3.0        # after a pause, timers are overdue
+ROUND_TRIP_SECONDS = 0.002
+
+
+def _cpu_ms(side: Side) -> float:
+    """Returns the CPU time of all threads. The 10 ms steps of /proc/PID/stat are too coarse."""
+    files = (file for node in side.cluster.nodes for pid in node.pids()
+             for file in Path(f"/proc/{pid}/task").glob("*/schedstat"))
+    return sum(int(file.read_text().split()[0]) for file in files) / 1e6
+
+
+def idle_cpu(options: Options) -> Iterator[Row]:
+    """The stores have a thousand keys, and a client stays connected."""
+
+    def turn(side: Side) -> float:
+        time.sleep(SETTLE_SECONDS)
+        before = _cpu_ms(side)
+        time.sleep(options.seconds)
+        return (_cpu_ms(side) - before) / options.seconds
+
+    with both_running(options, 3) as sides:
+        pair = Pair(replace(options, keys=IDLE_KEYS), sides)
+        yield Row("CPU time per second, all members", "ms", *pair.turns(turn), higher=False)
+
+
+def light_load(options: Options) -> Iterator[Row]:
+    """Its turns are twice as long, because a quiet kvnode flushes only every 30 s."""
+    seconds = 2 * options.seconds
+    results = ordinary_cluster(options).run(
+        {"read": {"kind": "range"}, "put": {"kind": "put"}}, rate=200, clients=99, duration=seconds,
+        warm_up=0)
+    for name, operation in (("Put", "put"), ("Read", "read"), ("From put to event", "watch")):
+        for percentile in (50, 99):
+            yield latency_row(name, results, operation, percentile)
+    yield row("CPU time per second, all members", "ms", results,
+              lambda one: one.cpu_seconds / seconds * 1000, higher=False)
+
+
+def distant_members(options: Options) -> Iterator[Row]:
+    with both_running(options, 3, round_trip=ROUND_TRIP_SECONDS) as sides:
+        pair = Pair(options.scaled(0.1), sides)
+        yield from curve(pair, "put", (1, 100))
+        yield from curve(pair, "read", (1,))
