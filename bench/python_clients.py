@@ -14,6 +14,7 @@ import sys
 import time
 from collections.abc import Callable, Iterator
 from functools import partial
+from operator import call
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -31,6 +32,7 @@ SECONDS_MAX = 120
 
 def rows(options: Options) -> Iterator[Row]:
     from bench.rows import Row
+    from bench.servers import alternate
     from tests.ecosystem import programs
     from tests.support.etcd import Etcd
     from tests.support.node import Node
@@ -41,34 +43,20 @@ def rows(options: Options) -> Iterator[Row]:
             [python, "-m", "bench.python_clients", client, url, str(in_flight),
              str(options.seconds)], cwd=ROOT, timeout=SECONDS_MAX))
 
-    def compare(
-        unit: str, baseline: Callable[[], float], *ours: tuple[str, float, Callable[[], float]]
-    ) -> Iterator[Row]:
-        """Lets the baseline and each (name, goal, measure) take turns."""
-        measures = [baseline, *(measure for _, _, measure in ours)]
-        rounds = [[measure() for measure in measures] for _ in range(options.rounds)]
-        base, *others = map(list, zip(*rounds, strict=True))
-        for (name, goal, _), values in zip(ours, others, strict=True):
-            yield Row(name, unit, base, values, higher=unit == "/s", goal=goal)
+    def compare(name: str, unit: str, *measures: Callable[[], float]) -> Row:
+        return Row(name, unit, *alternate(options.rounds, measures, call), higher=unit == "/s")
 
     with Etcd(options.folder / "etcd") as etcd, Node(options.folder / "kvnode") as node:
         etcd_url = f"http://{etcd.address}"
         get = partial(run_ms, Path(sys.executable).with_name("kvnode"), "get", "a", "--endpoints")
-        yield from compare(
-            "ms", partial(run_ms, sys.executable, "-c", "pass"),
-            ("`kvnode get` over http://, against `python -c pass`", 10,
-             partial(get, f"http://{node.address}")),
-            ("`kvnode get` over tcp://, against `python -c pass`", 12, partial(get, node.endpoint)))
-        yield from compare(
-            "/s", partial(rate, "aetcd", etcd_url, 1),
-            ("AsyncClient on etcd, one put at a time, against aetcd", 1.2,
-             partial(rate, "AsyncClient", etcd_url, 1)))
-        yield from compare(
-            "/s", partial(rate, "aetcd", etcd_url, MANY),
-            ("AsyncClient on etcd, 1,000 in flight, against aetcd", 2,
-             partial(rate, "AsyncClient", etcd_url, MANY)),
-            *((f"{client} over tcp://, 1,000 in flight, against aetcd on etcd", 10,
-               partial(rate, client, node.endpoint, MANY)) for client in ("AsyncClient", "Client")))
+        for url in (f"http://{node.address}", node.endpoint):
+            yield compare(f"`kvnode get` over {url.partition(':')[0]}, against `python -c pass`",
+                          "ms", partial(run_ms, sys.executable, "-c", "pass"), partial(get, url))
+        for where, url, in_flight in (("on etcd", etcd_url, 1), ("on etcd", etcd_url, MANY),
+                                      ("over tcp://", node.endpoint, MANY)):
+            yield compare(f"AsyncClient {where}, {in_flight:,} in flight, against aetcd on etcd",
+                          "/s", partial(rate, "aetcd", etcd_url, in_flight),
+                          partial(rate, "AsyncClient", url, in_flight))
 
 
 def run_ms(*command: str | Path) -> float:
@@ -106,26 +94,5 @@ async def async_rate(name: str, url: str, in_flight: int, seconds: float) -> flo
         return count / (time.perf_counter() - started)
 
 
-def blocking_rate(url: str, in_flight: int, seconds: float) -> float:
-    """Submits half of the puts while the other half is in flight."""
-    from kvnode import Client
-    from kvnode.base.codes import Kind
-    from kvnode.client.messages import put_request
-
-    with Client(url, timeout=60) as client:
-        client.put(b"warm", VALUE)
-        started, count, earlier = time.perf_counter(), 0, []
-        while time.perf_counter() - started < seconds:
-            half = [client.submit(Kind.PUT, put_request(b"key/%d" % (number % KEYS), VALUE))
-                    for number in range(count, count + in_flight // 2)]
-            count += len(half)
-            for pending in reversed(earlier):
-                pending.result()
-            earlier = half
-        client.drain()
-        return count / (time.perf_counter() - started)
-
-
 if __name__ == "__main__":
-    name, load = sys.argv[1], (sys.argv[2], int(sys.argv[3]), float(sys.argv[4]))
-    print(blocking_rate(*load) if name == "Client" else asyncio.run(async_rate(name, *load)))
+    print(asyncio.run(async_rate(sys.argv[1], sys.argv[2], int(sys.argv[3]), float(sys.argv[4]))))
