@@ -273,11 +273,6 @@ class Config:
     gateways: int = _own(1, "Number of gateway processes.", between(1, 64), parse_count)
     force_read_barrier: bool = _own(
         False, "Confirm each batch of reads with consensus, even if this member is the only voter.")
-    read_lease: bool = _own(
-        False, "Let the leader serve linearizable reads without a round of heartbeats, if a quorum "
-        "acknowledged one within the last 0.8 election timeouts. Set it on all members. It is safe "
-        "only if the rates of the members' monotonic clocks differ by at most 10 %, and no clock "
-        "pauses together with its member, as in a suspended virtual machine.")
 
     listen_zmq_explicit: bool = False
     """Whether the user set --listen-zmq-urls. If so, a busy port is an error."""

@@ -4,7 +4,7 @@ A candidate's own vote counts only once it is durable (R3), so even a sole voter
 in the `on_persisted` after `campaign`. With pre-vote, a member first checks whether it could win,
 so a partitioned member never raises the others' terms. A member that has had contact with its
 leader within the last election timeout ignores vote and pre-vote requests, unless the leader itself
-requested the election. Lease reads rely on this.
+requested the election.
 
 A configuration takes effect when it is committed, so a candidate that has missed a commit may be
 unable to win. For example, it may wait forever for the vote of a demoted member with a longer log.
@@ -12,13 +12,13 @@ Vote requests and rejections therefore name a committed entry. A receiver that h
 its log raises its commit index.
 """
 
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Collection, Sequence
 
 from kvnode._core.raft import types
 from kvnode._core.raft.progress import REPLICATE, SNAPSHOT
 from kvnode._core.raft.types import NO_MEMBER, Message, Role
 from kvnode.base.ids import MemberID, Term
-from kvnode.raft.quorum import VoteResult, joint_value, joint_votes
+from kvnode.raft.quorum import VoteResult, majority_value, tally
 from kvnode.raft.state import Raft
 
 STAGGER_TICKS = 2       # between the early campaigns of two voters
@@ -55,7 +55,7 @@ def _vote_requests(r: Raft, kind: int, term: Term, context: int) -> list[Message
         kind, NO_MEMBER, r.id, term, r.log.last_index, r.log.last_term, r.log.committed,
         context=context, commit_term=r.log.term(r.log.committed),
     )
-    return [request._replace(to=voter) for voter in r.configuration.all_voters() if voter != r.id]
+    return [request._replace(to=voter) for voter in r.configuration.voters if voter != r.id]
 
 
 def refuse_vote(r: Raft, message: Message) -> None:
@@ -133,13 +133,9 @@ def on_vote_response(r: Raft, message: Message) -> None:
         _count(r, message.sender, granted=not message.reject)
 
 
-def _tally(r: Raft, votes: Mapping[MemberID, bool]) -> VoteResult:
-    return joint_votes(r.configuration.voters, r.configuration.outgoing, votes)
-
-
 def _count(r: Raft, member: MemberID, granted: bool) -> None:
     r.votes.setdefault(member, granted)
-    result = _tally(r, r.votes)
+    result = tally(r.configuration.voters, r.votes)
     if result == VoteResult.LOST:
         r.become_follower(r.term, NO_MEMBER)
     elif result == VoteResult.WON and r.role == Role.PRE_CANDIDATE:
@@ -149,17 +145,16 @@ def _count(r: Raft, member: MemberID, granted: bool) -> None:
 
 
 def send_timeout_now(r: Raft, member: MemberID) -> None:
-    """Make `member` campaign at once, without pre-vote and regardless of leases."""
-    r.timeout_now_sent = True
+    """Make `member` campaign at once, without pre-vote, although the voters have a leader."""
     r.send_to(member, types.TIMEOUT_NOW)
 
 
 def report_gone(r: Raft, member: MemberID) -> None:
     """Report that a member has exited. If it was the leader, skip the election timeout.
 
-    A false report costs at most one election. With lease reads the timeout must pass anyway.
+    A false report costs at most one election.
     """
-    if r.role != Role.FOLLOWER or r.leader != member or r.config.read_lease:
+    if r.role != Role.FOLLOWER or r.leader != member:
         return
     request = r.ignored_pre_vote     # from a member that noticed the exit first
     r.become_follower(r.term, NO_MEMBER)
@@ -175,12 +170,11 @@ def report_reached(r: Raft, members: Sequence[MemberID]) -> bool:
     A member without a leader campaigns early once it reaches a quorum. Members that have a leader
     don't grant the pre-vote, and a previous leader gets time to reconnect first.
 
-    This is disabled with lease reads, because a lease outlives a restart. It is also disabled
-    without pre-vote, because the vote request alone would depose a leader.
+    This is disabled without pre-vote, because the vote request alone would depose a leader.
     """
-    if r.role != Role.FOLLOWER or r.leader or r.config.read_lease or not r.config.pre_vote:
+    if r.role != Role.FOLLOWER or r.leader or not r.configuration.voters or not r.config.pre_vote:
         return True
-    if _tally(r, dict.fromkeys([r.id, *members], True)) != VoteResult.WON:
+    if tally(r.configuration.voters, dict.fromkeys([r.id, *members], True)) != VoteResult.WON:
         return False
     _campaign_staggered(r, NO_MEMBER, RECONNECT_TICKS if r.term > 1 else 0)
     return True
@@ -188,7 +182,7 @@ def report_reached(r: Raft, members: Sequence[MemberID]) -> bool:
 
 def _campaign_staggered(r: Raft, without: MemberID, after: int = 0) -> None:
     """Schedule an early campaign. Voters campaign in the order of their ids, a few ticks apart."""
-    others = [voter for voter in r.configuration.all_voters() if voter != without]
+    others = [voter for voter in r.configuration.voters if voter != without]
     if r.id not in others or not r.promotable():
         return
     due = after + STAGGER_TICKS * others.index(r.id)
@@ -220,8 +214,7 @@ def give_up_leadership(r: Raft) -> None:
 
 def maybe_step_down(r: Raft) -> None:
     """Make a removed or demoted leader step down once a quorum knows of that change's commit."""
-    voters, outgoing = r.configuration.voters, r.configuration.outgoing
-    known = joint_value(voters, outgoing, lambda member: r.progress[member].known_commit)
+    known = majority_value(r.configuration.voters, lambda member: r.progress[member].known_commit)
     if known >= r.configuration_index:
         give_up_leadership(r)
 
@@ -229,7 +222,7 @@ def maybe_step_down(r: Raft) -> None:
 def check_quorum(r: Raft) -> None:
     """Step down unless a majority has responded. Runs once per election timeout."""
     active = {member: progress.recent_active for member, progress in r.progress.items()}
-    if _tally(r, active | {r.id: True}) != VoteResult.WON:
+    if tally(r.configuration.voters, active | {r.id: True}) != VoteResult.WON:
         r.become_follower(r.term, NO_MEMBER)
         return
     for progress in r.progress.values():

@@ -3,8 +3,7 @@
 A change takes effect on each member as soon as it is committed there, without waiting for the state
 machine. Only one change is in flight at a time (R6). Its entry is sent and persisted together with
 a commit index that covers the previous change, so a member with that entry is never two
-configurations out of date. The current leader leaves a joint phase with auto_leave as soon as the
-change is committed.
+configurations out of date.
 
 The leader sends a removed member the commit index one last time. A removed or demoted leader keeps
 leading, without counting itself, until a quorum of the others knows of the commit. Until then they
@@ -12,9 +11,9 @@ would still need its vote. It then asks the best follower to campaign, and steps
 """
 
 from kvnode._core.raft.configuration import (
+    Change,
     ChangeType,
     ConfigurationChange,
-    Transition,
     apply_change,
     encode_change,
 )
@@ -25,10 +24,8 @@ from kvnode.base.ids import Index, MemberID, Term
 from kvnode.raft.state import Raft
 
 
-def propose(r: Raft, change: ConfigurationChange) -> tuple[Index, Term]:
+def propose(r: Raft, change: Change, context: bytes) -> tuple[Index, Term]:
     """Check a change and append it to the leader's log, or raise ConfigurationRefusedError."""
-    if change.transition == Transition.REPLACE:
-        raise ConfigurationRefusedError("a configuration can only be replaced offline")
     if r.pending_configuration_index > r.log.committed:
         raise ConfigurationRefusedError(
             f"another change (or the tail of an older term) up to entry"
@@ -36,11 +33,15 @@ def propose(r: Raft, change: ConfigurationChange) -> tuple[Index, Term]:
         )
     if not r.term_committed():
         raise ConfigurationRefusedError("the leader has not committed an entry of its term yet")
-    apply_change(r.configuration, change)
-    for kind, member in change.changes:
-        if kind == ChangeType.PROMOTE:
-            _check_caught_up(r, member)
-    return append(r, change)
+    content = ConfigurationChange((change,), context)
+    apply_change(r.configuration, content)
+    if change.type == ChangeType.PROMOTE:
+        _check_caught_up(r, change.member)
+    assert not r.log.changes, "R6: two changes in flight"
+    index = r.log.append_own(r.term, ENTRY_CONFIGURATION, encode_change(content))
+    r.log.changes.append((index, content))
+    r.pending_configuration_index = index
+    return index, r.term
 
 
 def _check_caught_up(r: Raft, member: MemberID) -> None:
@@ -52,15 +53,6 @@ def _check_caught_up(r: Raft, member: MemberID) -> None:
         raise LearnerNotReadyError(f"learner {member} is not in sync with the leader")
     if lag > r.config.learner_lag_max:
         raise LearnerNotReadyError(f"learner {member} lacks {lag} entries")
-
-
-def append(r: Raft, change: ConfigurationChange) -> tuple[Index, Term]:
-    """Append a change that has already been checked."""
-    assert r.pending_configuration_index <= r.log.committed, "R6: two changes in flight"
-    index = r.log.append_own(r.term, ENTRY_CONFIGURATION, encode_change(change))
-    r.log.changes.append((index, change))
-    r.pending_configuration_index = index
-    return index, r.term
 
 
 def enact_committed(r: Raft) -> None:
@@ -81,13 +73,6 @@ def _enact(r: Raft, change: ConfigurationChange, index: Index) -> None:
         if progress.state != SNAPSHOT:
             r.send_append(member, progress)
     r.set_configuration(configuration, index)
-    r.reads.lease_until = 0   # the lease was granted by a quorum of the old configuration
     r.track_members()
     if r.transferee and r.transferee not in configuration.voters:
         r.transferee = MemberID(0)
-
-
-def maybe_leave_joint(r: Raft) -> None:
-    """Leave a joint phase with auto_leave once its change is committed."""
-    if r.pending_configuration_index <= r.log.committed and r.term_committed():
-        append(r, ConfigurationChange())

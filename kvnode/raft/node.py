@@ -9,13 +9,7 @@ from contextlib import suppress
 
 from kvnode._core.raft import types
 from kvnode._core.raft.config import NodeConfig
-from kvnode._core.raft.configuration import (
-    Change,
-    ConfigurationChange,
-    Transition,
-    encode_change,
-    first_change,
-)
+from kvnode._core.raft.configuration import Change, encode_change, first_change
 from kvnode._core.raft.errors import (
     MessageError,
     NotLeaderError,
@@ -45,7 +39,6 @@ class Node(Raft):
     # The compiled base class calls these.
     advance_reads = reads.advance
     enact_committed = membership.enact_committed
-    maybe_leave_joint = membership.maybe_leave_joint
     maybe_step_down = election.maybe_step_down
     on_vote_durable = election.on_vote_durable
     send_timeout_now = election.send_timeout_now
@@ -147,13 +140,8 @@ class Node(Raft):
             with suppress(OverloadedError, TransferringError):   # the proposer retries
                 self.propose(entry.data)
 
-    def propose_configuration(
-        self,
-        changes: tuple[Change, ...],
-        context: bytes = b"",
-        transition: Transition = Transition.AUTO,
-    ) -> tuple[Index, Term]:
-        """Append a configuration change. Empty `changes` leave an explicit joint phase.
+    def propose_configuration(self, change: Change, context: bytes = b"") -> tuple[Index, Term]:
+        """Append a change to one member.
 
         Raises NotLeaderError on other members. `sole_voter` is False on return, and the change is
         not sent before the next Ready.
@@ -162,7 +150,7 @@ class Node(Raft):
             raise NotLeaderError(self.leader)
         if self.transferee or not self.is_voter():
             raise TransferringError(f"leadership is going to member {self.transferee}")
-        return membership.propose(self, ConfigurationChange(changes, transition, context))
+        return membership.propose(self, change, context)
 
     def transfer_leadership(self, member: MemberID) -> None:
         """Transfer leadership to a voter. The attempt is abandoned after an election timeout."""
@@ -256,7 +244,7 @@ class Node(Raft):
             raise MessageError(f"term {message.term} is too large")
         if message.term > self.term:
             transfer = message.context == types.CONTEXT_TRANSFER
-            if kind in _VOTE_REQUESTS and not transfer and self.in_lease():
+            if kind in _VOTE_REQUESTS and not transfer and self.hears_leader():
                 if kind == types.PRE_VOTE:
                     self.ignored_pre_vote = message
                 return False

@@ -1,14 +1,10 @@
-"""Linearizable reads without log entries: heartbeat rounds, forwarding and leases.
+"""Linearizable reads without log entries: heartbeat rounds and forwarding.
 
 All reads that arrive before the next Ready share one round. Every heartbeat carries the number of
 its round. A response to round n shows that the member knew no newer leader when that round started.
 A quorum of such responses proves that no write above the round's commit index had been acknowledged
 by then. A follower sends the leader one number for a whole batch of reads, and resends it until an
 index comes back.
-
-With `read_lease`, the leader skips the round if a quorum has responded to one that started less
-than `election_ticks` - `lease_drift_ticks` ago. Those members don't vote for anyone else until the
-election timeout has passed. This relies on clocks; see `pace`.
 
 Invariants:
  D1 A round covers only reads that arrived before it started.
@@ -22,10 +18,8 @@ from kvnode._core.raft.errors import CompactedError, MessageError
 from kvnode._core.raft.open_reads import Round
 from kvnode._core.raft.types import NO_MEMBER, Message, ReadState, Role
 from kvnode.base.ids import Index, MemberID, Term
-from kvnode.raft.quorum import joint_value
+from kvnode.raft.quorum import majority_value
 from kvnode.raft.state import Raft
-
-_LEASE_ROUNDS_MAX = 64
 
 
 def advance(r: Raft) -> None:
@@ -33,7 +27,7 @@ def advance(r: Raft) -> None:
     reads = r.reads
     if r.role == Role.LEADER:
         if (reads.waiting or reads.remote) and r.term_committed() and not r.quiet:
-            if r.sole or lease_holds(r):
+            if r.sole:
                 _answer(r, r.log.committed, reads.waiting, reads.remote)
                 reads.waiting = []
                 reads.remote = []
@@ -50,11 +44,9 @@ def start_round(r: Raft) -> None:
     if r.term_committed() and (reads.waiting or reads.remote):
         commit = r.log.committed
         assert r.log.term(commit) == r.term, "R7: no entry of this term is committed"
-        reads.rounds.append(Round(reads.number, commit, r.now, reads.waiting, reads.remote))
+        reads.rounds.append(Round(reads.number, commit, reads.waiting, reads.remote))
         reads.waiting = []
         reads.remote = []
-    elif r.config.read_lease and len(reads.rounds) < _LEASE_ROUNDS_MAX:
-        reads.rounds.append(Round(reads.number, Index(0), r.now, [], []))
     for member, progress in r.progress.items():
         commit = Index(min(progress.match, r.log.committed))
         try:
@@ -78,22 +70,13 @@ def on_round_response(r: Raft, message: Message) -> None:
     progress.acked_round = message.context
     if not reads.rounds:
         return
-    reached = joint_value(
+    reached = majority_value(
         r.configuration.voters,
-        r.configuration.outgoing,
         lambda member: reads.number if member == r.id else r.progress[member].acked_round,
     )
     while reads.rounds and reads.rounds[0].number <= reached:
         round_ = reads.rounds.popleft()
-        lease = r.config.election_ticks - r.config.lease_drift_ticks
-        reads.lease_until = max(reads.lease_until, round_.started + lease)
         _answer(r, round_.index, round_.contexts, round_.remote)
-
-
-def lease_holds(r: Raft) -> bool:
-    """Return whether the leader may answer reads without a round."""
-    # A delayed TIMEOUT_NOW can make a follower campaign at any time, regardless of the lease.
-    return r.config.read_lease and not r.timeout_now_sent and r.now < r.reads.lease_until
 
 
 def _answer(

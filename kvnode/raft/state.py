@@ -33,7 +33,6 @@ class Raft(Replication):
     __slots__ = (
         "config",
         "forwarding_bytes",
-        "guard_until",
         "heartbeat_elapsed",
         "ignored_pre_vote",
         "leader_exited",
@@ -41,7 +40,6 @@ class Raft(Replication):
         "quarantined",
         "random_election_ticks",
         "removed",
-        "timeout_now_sent",
         "votes",
     )
 
@@ -61,12 +59,9 @@ class Raft(Replication):
         self.set_configuration(config.configuration, config.configuration_index)
         self.heartbeat_elapsed = 0
         self.random_election_ticks = 0
-        # A leader may still hold a lease that this member granted before it restarted.
-        self.guard_until = config.election_ticks if config.read_lease else 0
         self.votes: dict[MemberID, bool] = {}
-        self.timeout_now_sent = False                 # voids the lease for the rest of the term
         self.leader_exited = False                    # the process of this term's leader is gone
-        self.ignored_pre_vote: Message | None = None  # the last one that arrived during the lease
+        self.ignored_pre_vote: Message | None = None  # the last one; see `hears_leader`
         self.forwarding_bytes = 0
         self.muted = False                            # see `Node.mute`
         self.quarantined: set[int] = set()            # other members; the caller keeps it current
@@ -86,7 +81,6 @@ class Raft(Replication):
             assert term > self.term, f"R1: term {self.term} -> {term}"
             self.term = term
             self.vote = NO_MEMBER
-            self.timeout_now_sent = False
         self.leader = NO_MEMBER
         self.leader_exited = False
         self.ignored_pre_vote = None
@@ -150,15 +144,15 @@ class Raft(Replication):
             self.removed = self.id not in configuration.members()
         self.configuration = configuration
         self.configuration_index = index
-        self.sole = configuration.voters == (self.id,) and not configuration.outgoing
+        self.sole = configuration.voters == (self.id,)
 
     def promotable(self) -> bool:
         """Return whether this member may campaign."""
         return self.is_voter() and self.log.snapshot is None and not self.withheld
 
-    def in_lease(self) -> bool:
-        """Return whether a leader may still rely on this member not to vote."""
-        return self.now < self.guard_until or (
+    def hears_leader(self) -> bool:
+        """Return whether this member has a live leader, and therefore ignores vote requests."""
+        return (
             self.config.check_quorum
             and self.leader != NO_MEMBER
             and self.election_elapsed < self.config.election_ticks

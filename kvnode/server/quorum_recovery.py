@@ -28,7 +28,6 @@ from kvnode._core.raft.configuration import (
     ChangeType,
     Configuration,
     ConfigurationChange,
-    Transition,
     apply_change,
     decode_change,
     decode_configuration,
@@ -68,7 +67,7 @@ def become_sole_member(wal: Log, member: int) -> int:
     alone = Configuration((MemberID(member),))
     index, term = wal.last_index + 1, wal.state.term + 1
     add = Change(ChangeType.ADD_VOTER, MemberID(member))
-    change = ConfigurationChange((add,), Transition.REPLACE)
+    change = ConfigurationChange((add,), replace=True)
     wal.append([(index, term, ENTRY_CONFIGURATION, encode_change(change))])
     wal.save_configuration(encode_configuration(alone), index)
     wal.save_hard_state(term, 0, index)
@@ -147,7 +146,7 @@ def read_survivor(path: str) -> Survivor:
                 raise CallerError(f"member {member:x} was removed from its cluster, or had not "
                                   f"finished joining it; {_USE_SNAPSHOT}")
             last_term = wal.term(wal.last_index) or wal.state.snapshot_term
-            voters = decode_configuration(wal.state.configuration).all_voters()
+            voters = decode_configuration(wal.state.configuration).voters
             return Survivor(
                 path, name, member, cluster, last_term, wal.last_index, wal.state.commit, voters,
                 bytes.fromhex(raw["starts"]), StartFiles(layout).load())

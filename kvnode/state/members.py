@@ -17,7 +17,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping
 from typing import NamedTuple
 
-from kvnode._core.raft.configuration import ChangeType, ConfigurationChange, Transition
+from kvnode._core.raft.configuration import ChangeType, ConfigurationChange
 from kvnode.net.members import Member, decode_table, encode_members
 
 
@@ -52,7 +52,7 @@ class MemberTable(NamedTuple):
         rows, _, _, downgrade, _ = decode_table(change.context)
         given = {row.id: row._replace(backup=0) for row in rows}
         members, removed = dict(self.members), set(self.removed)
-        if change.transition == Transition.REPLACE:
+        if change.replace:
             removed |= members.keys() - {member for _, member in change.changes}
             members.clear()
         for kind, number in change.changes:

@@ -145,15 +145,9 @@ def test_a_slow_follower(net: Net, tmp_path: Path) -> None:
         made.faults += net.faults - before
 
 
-def test_read_leases_expire_during_a_partition(net: Net, tmp_path: Path) -> None:
-    """An isolated leader serves no stale reads, whether or not it was suspended.
-
-    It cannot learn of its successor, so it must rely on its clock to end the lease.
-    """
-    def leasing() -> Cluster:
-        return Cluster(tmp_path, 3, *FLAGS, "--read-lease", hosts=net.hosts[:3])
-
-    with trial("read leases during a partition", leasing, pinned=True) as made:
+def test_an_isolated_leader_serves_no_stale_reads(net: Net, tmp_path: Path) -> None:
+    """It can't learn of its successor. In some rounds it is also suspended."""
+    with trial("reads from an isolated leader", three(net, tmp_path), pinned=True) as made:
         before = net.faults
         for role in (None, "", "consensus", None, "consensus"):
             leader = made.cluster.leader()

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections import Counter
 
-from kvnode._core.raft.configuration import EMPTY, Change, ChangeType, Transition
+from kvnode._core.raft.configuration import EMPTY, Change, ChangeType
 from kvnode._core.raft.errors import ProposalRefusedError
 from kvnode.base.ids import MemberID
 from kvnode.raft.node import Node
@@ -26,8 +26,6 @@ class FaultRun:
     def __init__(self, seed: int) -> None:
         # A storm has more ticks, slower disks, and more crashes, partitions and membership changes.
         self.storm = seed % 4 == 2
-        # Lease reads assume that clocks run at the same rate, so all members tick together.
-        self.lease = seed % 5 == 1
         options = {
             "election_ticks": 6,
             "message_bytes_max": 40,
@@ -36,10 +34,8 @@ class FaultRun:
             "uncommitted_bytes_max": 400,
             "tail_bytes_max": 60,
             "learner_lag_max": 8,
-            "lease_drift_ticks": 1,
-            "read_lease": self.lease,
             "pre_vote": seed % 4 != 0,
-            "check_quorum": self.lease or seed % 8 != 0,
+            "check_quorum": seed % 8 != 0,
         }
         self.cluster = Cluster(3 if seed % 3 else 5, seed, **options)
         self.random = self.cluster.random
@@ -74,7 +70,7 @@ class FaultRun:
                     member.checkpoint = member.applied
         elif dice < 0.83:
             for each in cluster.members.values():
-                if each.up and (self.lease or random.random() < 0.8):
+                if each.up and random.random() < 0.8:
                     each.node.tick()
         elif dice < 0.93:
             self.propose(member)
@@ -100,7 +96,7 @@ class FaultRun:
         member = self.any_up()
         if dice < 0.6 or member is None:
             for each in cluster.members.values():
-                if each.up and (self.lease or random.random() < 0.8):
+                if each.up and random.random() < 0.8:
                     each.node.tick()
         elif dice < 0.68:
             cluster.crash(member, random.randrange(len(member.writing) + 1))
@@ -109,26 +105,7 @@ class FaultRun:
         elif dice < 0.9:
             self.cut()
         else:
-            self.replace_members()
-
-    def replace_members(self) -> None:
-        """Replaces most of the voters at once, through a joint phase."""
-        leader = self.cluster.leader()
-        if leader is None:
-            return
-        voters = leader.node.configuration.voters
-        changes = [Change(ChangeType.REMOVE, member) for member in voters[1:]]
-        for member in self.random.sample(range(1, 8), 4):
-            if MemberID(member) not in voters:
-                changes.append(Change(ChangeType.ADD_VOTER, MemberID(member)))
-        try:
-            leader.node.propose_configuration(tuple(changes))
-        except ProposalRefusedError:
-            return
-        coverage["replacements"] += 1
-        for _, member in changes:
-            if member not in self.cluster.members:
-                self.cluster.add(member, EMPTY)
+            self.change_members()
 
     def deliver(self) -> None:
         network = self.cluster.network
@@ -180,29 +157,23 @@ class FaultRun:
             return
         random = self.random
         configuration = leader.node.configuration
-        changes = []
-        for _ in range(1 if random.random() < 0.6 else 2):
-            kind = random.choice(list(ChangeType))
-            if kind in (ChangeType.ADD_VOTER, ChangeType.ADD_LEARNER) and random.random() < 0.7:
-                member = MemberID(self.next_member)
-                self.next_member += 1
-            elif kind == ChangeType.PROMOTE and configuration.learners:
-                member = random.choice(configuration.learners)
-            else:
-                member = random.choice(configuration.members())
-            if kind == ChangeType.REMOVE and len(configuration.voters) <= 2:
-                continue
-            changes.append(Change(kind, member))
+        kind = random.choice(list(ChangeType))
+        if kind in (ChangeType.ADD_VOTER, ChangeType.ADD_LEARNER) and random.random() < 0.7:
+            member = MemberID(self.next_member)
+            self.next_member += 1
+        elif kind == ChangeType.PROMOTE and configuration.learners:
+            member = random.choice(configuration.learners)
+        else:
+            member = random.choice(configuration.members())
+        if kind == ChangeType.REMOVE and len(configuration.voters) <= 2:
+            return
         try:
-            leader.node.propose_configuration(
-                tuple(changes), transition=random.choice(list(Transition))
-            )
+            leader.node.propose_configuration(Change(kind, member))
         except ProposalRefusedError:
             return
         coverage["changes"] += 1
-        for _, member in changes:
-            if member not in self.cluster.members:
-                self.cluster.add(member, EMPTY)
+        if member not in self.cluster.members:
+            self.cluster.add(member, EMPTY)
 
     def converge(self) -> None:
         """Clears all faults and checks that all members reach the same state."""
@@ -212,9 +183,6 @@ class FaultRun:
             if not member.up:
                 member.start(cluster.seed)
         leader = self.wait_converged()
-        if leader.node.configuration.joint:
-            leader.node.propose_configuration(())
-            leader = self.wait_converged()
         cluster.check_logs()
         cluster.read(leader, "last")
         cluster.stabilize()

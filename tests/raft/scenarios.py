@@ -27,29 +27,6 @@ SCENARIOS: dict[str, str] = {
         tick 3 10 / campaign 3 / settle
         propose 3 b / settle
     """,
-    # A leader with a lease is cut off. The others elect a new leader and apply a write.
-    "a lease expires before the followers vote again": """
-        cluster 3 read_lease=True
-        settle
-        tick 1 10 / tick 2 10 / tick 3 10
-        campaign 1 / settle / tick 1 / settle
-        cut 1 2 / cut 1 3
-        tick 1 9 / tick 2 11 / tick 3 11
-        campaign 2 / settle / propose 2 x / settle
-        read 1 r / ready 1
-    """,
-    # Two old voters don't know that a joint phase has started, so they can still elect a leader.
-    "a joint phase needs both quorums": """
-        cluster 3
-        settle
-        campaign 1 / settle
-        joiner 4 / joiner 5
-        change 1 +4 +5 -2 -3
-        ready 1 / persist 1 / deliver / ready 2 / persist 2 / ready 3 / persist 3 / deliver
-        cut 1 2 / cut 1 3 / cut 4 2 / cut 4 3 / cut 5 2 / cut 5 3
-        settle / tick 1 / settle / propose 1 new / settle
-        tick 2 20 / tick 3 11 / campaign 2 / settle / propose 2 old / settle
-    """,
     # A new leader counts replicas of an older term's entry, which a later leader can still replace.
     "an older term's entry is not committed by counting replicas": """
         cluster 5 pre_vote=False check_quorum=False

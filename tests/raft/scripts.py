@@ -9,8 +9,7 @@ joiner 4                       start a member with empty storage
 campaign 1                     start an election
 tick 1 [times]                 advance a member's clock
 propose 1 text [text ...]      propose one entry per text
-change 1 [joint|explicit] +2 ~3 -4 ^3 =2     add voter, add learner, remove, promote, update
-leave 1                        leave the joint configuration
+change 1 +2                    add a voter; ~ adds a learner, - removes, ^ promotes, = updates
 read 1 name                    request a read index
 transfer 1 2                   ask member 1 to transfer leadership to 2
 ready 1                        take one Ready, send its messages and queue its write
@@ -47,7 +46,6 @@ from kvnode._core.raft.configuration import (
     ChangeType,
     Configuration,
     ConfigurationChange,
-    Transition,
     decode_change,
 )
 from kvnode._core.raft.errors import LogLostError, MessageError, ProposalRefusedError
@@ -79,16 +77,14 @@ SIGNS = {
 
 def format_configuration(configuration: Configuration) -> str:
     text = "voters " + ",".join(map(str, configuration.voters))
-    for name in ("outgoing", "learners", "learners_next"):
-        if ids := getattr(configuration, name):
-            text += f" {name} " + ",".join(map(str, ids))
-    return text + (" auto-leave" if configuration.auto_leave else "")
+    if configuration.learners:
+        text += " learners " + ",".join(map(str, configuration.learners))
+    return text
 
 
 def format_change(change: ConfigurationChange) -> str:
     signs = {kind: sign for sign, kind in SIGNS.items()}
-    text = " ".join(signs[kind] + str(member) for kind, member in change.changes) or "leave joint"
-    return text if change.transition == Transition.AUTO else f"{text} {change.transition.name}"
+    return " ".join(signs[kind] + str(member) for kind, member in change.changes)
 
 
 def format_entry(entry: Entry) -> str:
@@ -238,22 +234,10 @@ class Script(Cluster):
             index, term = self.of(member).node.propose(text.encode())
             self.lines.append(f"{index}/{term}")
 
-    def do_change(self, member: str, *words: str) -> None:
-        transition = Transition.AUTO
-        changes = []
-        for word in words:
-            if word in ("joint", "explicit"):
-                transition = (
-                    Transition.JOINT_AUTO_LEAVE if word == "joint" else Transition.JOINT_EXPLICIT
-                )
-            else:
-                changes.append(Change(SIGNS[word[0]], MemberID(int(word[1:]))))
-        node = self.of(member).node
-        index, term = node.propose_configuration(tuple(changes), transition=transition)
+    def do_change(self, member: str, word: str) -> None:
+        change = Change(SIGNS[word[0]], MemberID(int(word[1:])))
+        index, term = self.of(member).node.propose_configuration(change)
         self.lines.append(f"{index}/{term}")
-
-    def do_leave(self, member: str) -> None:
-        self.do_change(member)
 
     def do_read(self, member: str, name: str) -> None:
         self.read(self.of(member), name)

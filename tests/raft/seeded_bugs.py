@@ -8,6 +8,7 @@ from typing import Any
 
 import pytest
 
+from kvnode._core.raft.configuration import Change
 from kvnode._core.raft.log import RaftLog
 from kvnode._core.raft.progress import Progress
 from kvnode._core.raft.ready import Ready
@@ -59,9 +60,7 @@ def old_term_committed(patch: Patch) -> None:
     def maybe_commit(r: Raft) -> None:
         r.term_first_index = Index(0)
         while r.role == Role.LEADER:
-            configuration = r.configuration
-            index = r.log.persisted if r.sole else min(
-                r.reached(configuration.voters), r.reached(configuration.outgoing))
+            index = r.log.persisted if r.sole else r.reached(r.configuration.voters)
             if index <= r.log.committed:
                 return
             r.commit_to(index)
@@ -101,13 +100,6 @@ def read_before_the_term_commits(patch: Patch) -> None:
     patch.setattr(Raft, "term_committed", lambda r: True)
 
 
-def lease_never_expires(patch: Patch) -> None:
-    def holds(r: Raft) -> bool:
-        return r.config.read_lease and r.reads.lease_until > 0
-
-    patch.setattr(reads, "lease_holds", holds)
-
-
 def conflict_not_truncated(patch: Patch) -> None:
     original = RaftLog.append_from
 
@@ -122,22 +114,11 @@ def conflict_not_truncated(patch: Patch) -> None:
 def two_changes_in_flight(patch: Patch) -> None:
     original = membership.propose
 
-    def propose(r: Raft, change: object) -> object:
+    def propose(r: Raft, change: Change, context: bytes) -> object:
         r.pending_configuration_index = Index(0)
-        return original(r, change)   # type: ignore[arg-type]
+        return original(r, change, context)
 
     patch.setattr(membership, "propose", propose)
-
-
-def no_joint_quorum(patch: Patch) -> None:
-    counted = Raft.reached
-    override(patch, "reached", lambda r, voters: counted(
-        r, voters if voters is r.configuration.voters else ()))
-    for module in (reads, election):
-        for name in ("joint_value", "joint_votes"):
-            if hasattr(module, name):
-                original = getattr(module, name)
-                patch.setattr(module, name, lambda v, o, x, original=original: original(v, (), x))
 
 
 def vote_not_persisted(patch: Patch) -> None:
@@ -244,12 +225,10 @@ BUGS: list[Callable[[Patch], None]] = [
     one_vote_short,
     read_uses_an_older_round,
     read_before_the_term_commits,
-    lease_never_expires,
     conflict_not_truncated,
     stale_write_acknowledged,
     configuration_lost_on_restart,
     two_changes_in_flight,
-    no_joint_quorum,
     lost_append_never_sent_again,
     heartbeat_commits_by_index_alone,
 ]

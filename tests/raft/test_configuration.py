@@ -15,7 +15,6 @@ from kvnode._core.raft.configuration import (
     ChangeType,
     Configuration,
     ConfigurationChange,
-    Transition,
     apply_change,
     check,
     decode_change,
@@ -27,7 +26,7 @@ from kvnode._core.raft.configuration import (
 from kvnode._core.raft.errors import ConfigurationRefusedError
 from kvnode.base.errors import DecodeError
 from kvnode.base.ids import MemberID
-from kvnode.raft.quorum import VoteResult, joint_value, joint_votes, majority_value
+from kvnode.raft.quorum import VoteResult, majority_value, tally
 from tests.fuzz import fuzz_configuration
 
 
@@ -38,10 +37,10 @@ def ids(*members: int) -> tuple[MemberID, ...]:
 changes = st.builds(
     ConfigurationChange,
     st.lists(
-        st.builds(Change, st.sampled_from(ChangeType), st.integers(1, 6).map(MemberID)), max_size=4
+        st.builds(Change, st.sampled_from(ChangeType), st.integers(1, 6).map(MemberID)), max_size=2
     ).map(tuple),
-    st.sampled_from([t for t in Transition if t != Transition.REPLACE]),   # it bypasses quorums
     st.binary(max_size=9),
+    st.just(False),     # a replacement bypasses quorums
 )
 
 
@@ -56,25 +55,17 @@ def test_any_changes_lead_from_one_valid_configuration_to_another(
         except ConfigurationRefusedError:
             continue
         assert check(after) == after and after.voters
-        if not configuration.joint and not after.joint:
-            assert len(set(configuration.voters) ^ set(after.voters)) <= 1
-        if after.joint and not configuration.joint:
-            assert after.outgoing == configuration.voters
-        if configuration.joint:
-            assert not change.changes and not after.joint and after.voters == configuration.voters
+        assert len(set(configuration.voters) ^ set(after.voters)) <= 1
         assert decode_configuration(encode_configuration(after)) == after
         assert decode_change(encode_change(change)) == change
         configuration = after
 
 
-def test_joint_change_of_roles() -> None:
-    before = Configuration(ids(1, 2, 3), learners=ids(4))
-    change = ConfigurationChange(
-        (Change(ChangeType.PROMOTE, MemberID(4)), Change(ChangeType.ADD_LEARNER, MemberID(3)))
-    )
-    joint = apply_change(before, change)
-    assert joint == Configuration(ids(1, 2, 4), ids(1, 2, 3), (), ids(3), True)
-    assert apply_change(joint, ConfigurationChange()) == Configuration(ids(1, 2, 4), (), ids(3))
+@pytest.mark.parametrize("members", [(), (4, 5)])
+def test_a_change_must_affect_exactly_one_member(members: tuple[int, ...]) -> None:
+    change = ConfigurationChange(tuple(Change(ChangeType.ADD_VOTER, m) for m in ids(*members)))
+    with pytest.raises(ConfigurationRefusedError, match="C3"):
+        apply_change(Configuration(ids(1, 2, 3)), change)
 
 
 def test_the_first_change_creates_the_cluster() -> None:
@@ -84,40 +75,35 @@ def test_the_first_change_creates_the_cluster() -> None:
 
 def test_golden_bytes() -> None:
     configuration = Configuration(ids(1), learners=ids(2))
-    golden = bytes.fromhex("0100 0100 0000 0100 0000 0000 0100000000000000 0200000000000000")
+    golden = bytes.fromhex("0200 0100 0100 0000 0100000000000000 0200000000000000")
     assert encode_configuration(configuration) == golden
-    change = ConfigurationChange(
-        (Change(ChangeType.ADD_LEARNER, MemberID(9)),), Transition.JOINT_EXPLICIT, b"url"
-    )
-    golden = bytes.fromhex("0102 0100 03000000 0200000000000000 0900000000000000 75726c")
+    change = ConfigurationChange((Change(ChangeType.ADD_LEARNER, MemberID(9)),), b"url", True)
+    golden = bytes.fromhex("0201 0100 03000000 0200000000000000 0900000000000000 75726c")
     assert encode_change(change) == golden
     assert decode_change(golden) == change
 
 
-@given(st.sets(st.integers(1, 6), max_size=5), st.lists(st.integers(0, 9), min_size=7, max_size=7))
+@given(st.sets(st.integers(1, 6), min_size=1), st.lists(st.integers(0, 9), min_size=7, max_size=7))
 def test_majority_value_by_counting(members: set[int], values: list[int]) -> None:
     voters = ids(*sorted(members))
     reached = majority_value(voters, lambda member: values[member])
-    if voters:
-        assert sum(values[m] >= reached for m in voters) > len(voters) // 2
-        assert sum(values[m] > reached for m in voters) <= len(voters) // 2
-    both = joint_value(voters, ids(1, 2, 3), lambda member: values[member])
-    assert both == min(reached, majority_value(ids(1, 2, 3), lambda member: values[member]))
+    assert sum(values[m] >= reached for m in voters) > len(voters) // 2
+    assert sum(values[m] > reached for m in voters) <= len(voters) // 2
 
 
-def test_votes_by_counting() -> None:
-    for answers in product((True, False, None), repeat=4):
+@pytest.mark.parametrize(
+    ("count", "to_win", "to_lose"), [(1, 1, 1), (2, 2, 1), (3, 2, 2), (4, 3, 2)])
+def test_votes_by_counting(count: int, to_win: int, to_lose: int) -> None:
+    for answers in product((True, False, None), repeat=count + 1):      # the last is no voter
         votes = {MemberID(i + 1): a for i, a in enumerate(answers) if a is not None}
-        result = joint_votes(ids(1, 2, 3), ids(2, 3, 4), votes)
-        halves = [(1, 2, 3), (2, 3, 4)]
-        won = all(sum(votes.get(MemberID(m)) is True for m in half) >= 2 for half in halves)
-        lost = any(sum(votes.get(MemberID(m)) is False for m in half) >= 2 for half in halves)
+        result = tally(ids(*range(1, count + 1)), votes)
+        won, lost = answers[:count].count(True) >= to_win, answers[:count].count(False) >= to_lose
         assert result == (
             VoteResult.WON if won else VoteResult.LOST if lost else VoteResult.PENDING
         )
 
 
-@pytest.mark.parametrize("data", [b"", b"\x01", b"\x02" + bytes(11), bytes(12), b"\x01" * 40])
+@pytest.mark.parametrize("data", [b"", b"\x01", b"\x01" + bytes(7), bytes(8), b"\x02" * 40])
 def test_bad_bytes_are_refused(data: bytes) -> None:
     for decode in (decode_configuration, decode_change):
         with pytest.raises(DecodeError):
@@ -127,7 +113,7 @@ def test_bad_bytes_are_refused(data: bytes) -> None:
 def test_mutated_bytes_decode_or_raise_decode_error() -> None:
     random = Random(5)
     seeds = [
-        encode_configuration(Configuration(ids(1, 2, 4), ids(1, 2, 3), (), ids(3), True)),
+        encode_configuration(Configuration(ids(1, 2, 4), ids(3))),
         encode_change(first_change(Configuration(ids(1, 2)), b"context")),
     ]
     for number in range(4000):

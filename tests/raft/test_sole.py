@@ -143,7 +143,7 @@ def test_restart_raises_the_commit_index_to_the_applied_index() -> None:
 
 def test_a_start_finds_configurations_committed_after_the_last_hard_state() -> None:
     node, storage = leader()
-    node.propose_configuration((Change(ChangeType.ADD_LEARNER, MemberID(2)),))
+    node.propose_configuration(Change(ChangeType.ADD_LEARNER, MemberID(2)))
     ready = node.ready()
     assert ready is not None
     storage.persist(ready)
@@ -181,7 +181,7 @@ def test_proposals_need_a_leader_and_capacity() -> None:
 def test_sole_voter_ends_when_a_change_is_appended() -> None:
     node, storage = leader()
     assert node.sole_voter
-    node.propose_configuration((Change(ChangeType.ADD_VOTER, MemberID(2)),))
+    node.propose_configuration(Change(ChangeType.ADD_VOTER, MemberID(2)))
     assert not node.sole_voter
     drive(node, storage)
     assert not node.sole_voter

@@ -52,7 +52,7 @@ def summary(reports: list[Report]) -> str:
         f"{sum(r.faults.total() for r in reports) / n:.1f} faults, "
         f"{mean('reordered')} messages out of order, {mean('watch_streams')} watch streams "
         f"({mean('watch_compacted')} ended by compaction), "
-        f"{mean('sole_reads')} sole-voter reads, {mean('lease_reads')} lease reads, "
+        f"{mean('sole_reads')} sole-voter reads, "
         f"{mean('flushes')} flushes ({mean('stalls')} with writes waiting), "
         f"{mean('bypasses')} transactions too large for a memtable",
         ", ".join(f"{name} {count}" for name, count in faults.most_common()),

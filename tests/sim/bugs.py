@@ -22,7 +22,6 @@ import pytest
 from kvnode._core.auth import users as auth
 from kvnode._core.consensus.applier_link import ApplierLink
 from kvnode._core.consensus.entry_path import EntryPath
-from kvnode._core.raft.config import NodeConfig
 from kvnode._core.raft.configuration import ConfigurationChange
 from kvnode._core.raft.log import RaftLog
 from kvnode._core.raft.ready import Ready
@@ -39,7 +38,6 @@ from kvnode.net.senders import Senders
 from kvnode.proto.rpc_pb2 import WatchResponse
 from kvnode.raft import election, reads, state
 from kvnode.raft.node import Node
-from kvnode.raft.pace import Pace
 from kvnode.raft.state import Raft
 from kvnode.server.applier.open_state import OpenState
 from kvnode.server.applier.pending import Entry
@@ -260,35 +258,6 @@ def sole_voter_flag_cleared_late(patch: Patch) -> None:
                 and node.log.committed >= node.term_first_index)
 
     patch.setattr(Node, "sole_voter", property(sole_voter))
-
-
-def lease_trusted_after_a_pause(patch: Patch) -> None:
-    """A leader that was stopped serves reads before its timer reveals how much time has passed."""
-    patch.setattr(Pace, "before_reads", lambda pace, node, now_us: None)
-
-
-def lease_with_excessive_drift(patch: Patch) -> None:
-    """Clock rates differ by more than lease reads allow."""
-    patch.setattr(Simulation, "draw_rate",
-                  lambda sim, wild=False: sim.world.random.choice([0.4, 1.0, 2.0]))
-
-
-def lease_survives_a_transfer(patch: Patch) -> None:
-    def holds(r: Raft) -> bool:
-        return r.config.read_lease and r.now < r.reads.lease_until
-
-    patch.setattr(reads, "lease_holds", holds)
-
-
-def no_guard_after_a_restart(patch: Patch) -> None:
-    """A restarted member forgets that a leader's read lease relies on it not voting."""
-    original = Raft.__init__
-
-    def init(r: Raft, config: NodeConfig) -> None:
-        original(r, config)
-        r.guard_until = 0
-
-    patch.setattr(Raft, "__init__", init)
 
 
 def incomplete_snapshot_accepted(patch: Patch) -> None:
@@ -526,13 +495,7 @@ BUGS: list[Callable[[Patch], None]] = [
     sole_voter_reads_without_waiting,
     read_joins_an_older_round,
     incomplete_snapshot_accepted,
-    lease_trusted_after_a_pause,
-    lease_with_excessive_drift,
-    lease_survives_a_transfer,
-    no_guard_after_a_restart,
-    raft_bugs.lease_never_expires,
     raft_bugs.two_changes_in_flight,
-    raft_bugs.no_joint_quorum,
     revoked_role_stays,
     login_survives_a_new_password,
     users_forgotten_in_a_snapshot,
@@ -548,11 +511,6 @@ OPTIONS: dict[Callable[[Patch], None], dict[str, Any]] = {
     sole_voter_reads_without_waiting: {"founders": 1},
     sole_voter_flag_cleared_late: {"founders": 1},
     no_pre_vote_check: {"pre_vote": True},
-    lease_trusted_after_a_pause: {"read_lease": True},
-    lease_with_excessive_drift: {"read_lease": True},
-    lease_survives_a_transfer: {"read_lease": True},
-    no_guard_after_a_restart: {"read_lease": True},
-    raft_bugs.lease_never_expires: {"read_lease": True},
     revoked_role_stays: {"users": True, "faulty_us": 20 * SECOND},
     login_survives_a_new_password: {"users": True},
     users_forgotten_in_a_snapshot: {"users": True},

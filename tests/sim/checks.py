@@ -42,7 +42,7 @@ from kvnode.base.limits import REQUEST_WORK_MAX
 from kvnode.net.members import decode_members
 from kvnode.net.peer_frames import Started, starts_of
 from kvnode.proto import rpc_pb2 as pb
-from kvnode.raft.quorum import VoteResult, joint_votes
+from kvnode.raft.quorum import VoteResult, tally
 from tests.ext.codec_probe import parse_batch
 from tests.oracle.mvcc import Refused
 from tests.oracle.requests import Alarm, Group, GroupResult, Range, Txn, header
@@ -218,9 +218,7 @@ class Checks:
         if member.stale:
             self.stale(member)
         would = dict.fromkeys({*self.pre_votes[member.id, message.term], member.id}, True)
-        configuration = node.configuration
-        won = joint_votes(configuration.voters, configuration.outgoing, would)
-        if won != VoteResult.WON:
+        if tally(node.configuration.voters, would) != VoteResult.WON:
             self.fail(f"{member.id} starts term {message.term} with pre-votes from "
                       f"{sorted(would)} only")
 

@@ -102,7 +102,7 @@ class Client:
             return
         random = self.sim.world.random
         roll = random.random()
-        if roll < 0.35 or self.stays or self.sim.world.now < self.sim.quiet_until:
+        if roll < 0.35 or self.stays:
             key = random.choice([*KEYS, *COUNTERS])
             end = b"q" if key == b"p/1" and random.random() < 0.5 else b""
             self.run(Range(key, end), serializable=random.random() < 0.15)

@@ -8,7 +8,7 @@ from functools import partial
 from random import Random
 from typing import TYPE_CHECKING
 
-from kvnode._core.raft.configuration import Change, ChangeType, Configuration, Transition
+from kvnode._core.raft.configuration import Change, ChangeType, Configuration
 from kvnode._core.raft.errors import ProposalRefusedError
 from kvnode.base.ids import MemberID
 from kvnode.net.frames import Defrag, Frame
@@ -52,11 +52,9 @@ class Faults:
             (self.change_members, 7), (self.transfer, 20),
             (self.kill_applier, 10), (self.freeze_applier, 14), (self.damage, 25),
             (traps.isolated_leader, 25), (traps.delayed_leader, 25), (traps.frozen_leader, 35),
-            (traps.split_joint, 30), (self.defragment, 14),
+            (traps.split_during_change, 30), (self.defragment, 14),
             (self.crash_at_table, 6), (self.full_disk, 20),
         ]
-        if self.sim.lease:
-            kinds.append((traps.election_during_lease, 6))
         random = self.world.random
         for kind, seconds in kinds:
             if random.random() < 0.35:
@@ -266,7 +264,7 @@ class Faults:
         here = [v for v in configuration.voters if not self.sim.members[v].gone]
         return (
             len(configuration.voters) >= 3 and len(here) == len(configuration.voters)
-            and not configuration.joint and not node.log.changes
+            and not node.log.changes
             and not any(m.corrupt or (m.stale and not m.gone)
                         for m in self.sim.members.values())
         )
@@ -401,60 +399,38 @@ class Faults:
         corrupt = any(m.corrupt for m in self.sim.members.values() if not m.gone)
         if leader is None or leader.frozen or corrupt:
             return
-        configuration = leader.node.configuration
-        transition = Transition.AUTO
-        if configuration.joint:
-            changes: tuple[Change, ...] = ()
-            if configuration.auto_leave or self.world.chance(0.3):
-                return
-        else:
-            changes, transition = self.choose_changes(configuration)
+        change = self.choose_change(leader.node.configuration)
         try:
-            leader.node.propose_configuration(changes, transition=transition)
+            leader.node.propose_configuration(change)
         except ProposalRefusedError:
             return
         self.sim.changes += 1
-        joint = len(changes) > 1 or transition != Transition.AUTO
-        name = "membership change" if not joint else "joint membership change"
-        self.count(name if changes else "end of a joint phase")
-        self.world.log_step(f"{leader.id} proposes {changes}")
-        for kind, member in changes:
-            if kind in (ChangeType.ADD_LEARNER, ChangeType.ADD_VOTER):
-                self.sim.add_member(member)
-            elif kind == ChangeType.PROMOTE:
-                self.count("promotion")
-            elif kind == ChangeType.REMOVE and member == leader.id:
-                self.count("removal of the leader")
+        self.count("membership change")
+        self.world.log_step(f"{leader.id} proposes {change}")
+        if change.type in (ChangeType.ADD_LEARNER, ChangeType.ADD_VOTER):
+            self.sim.add_member(change.member)
+        elif change.type == ChangeType.PROMOTE:
+            self.count("promotion")
+        elif change == (ChangeType.REMOVE, leader.id):
+            self.count("removal of the leader")
         leader.turn()
 
-    def choose_changes(
-        self, configuration: Configuration
-    ) -> tuple[tuple[Change, ...], Transition]:
+    def choose_change(self, configuration: Configuration) -> Change:
         random, sim = self.world.random, self.sim
-        voters, learners = configuration.voters, configuration.learners
+        voters, learners = configuration
         lost = [m for m in configuration.members() if sim.members[m].gone]
         new = MemberID(sim.next_id)
-        transition = random.choice([*[Transition.AUTO] * 3, *list(Transition)])
         if lost:
-            return (Change(ChangeType.REMOVE, lost[0]),), Transition.AUTO
+            return Change(ChangeType.REMOVE, lost[0])
         if learners and random.random() < 0.7:
-            learner = random.choice(learners)
-            if len(voters) >= 4 and random.random() < 0.5:
-                out = random.choice(voters)
-                return (Change(ChangeType.PROMOTE, learner),
-                        Change(ChangeType.REMOVE, out)), transition
             kind = ChangeType.PROMOTE if random.random() < 0.85 else ChangeType.REMOVE
-            return (Change(kind, learner),), transition
-        if len(voters) < 4:
-            if random.random() < 0.1:
-                return (Change(ChangeType.UPDATE, random.choice(voters)),), Transition.AUTO
-            return (Change(ChangeType.ADD_LEARNER, new),), Transition.AUTO
+            return Change(kind, random.choice(learners))
         roll = random.random()
-        if roll < 0.3:
-            out, back = random.sample(voters, 2)
-            return (Change(ChangeType.REMOVE, out),
-                    Change(ChangeType.ADD_LEARNER, back)), transition
-        if roll < 0.5:
-            out = random.choice(voters)
-            return (Change(ChangeType.REMOVE, out), Change(ChangeType.ADD_VOTER, new)), transition
-        return (Change(ChangeType.REMOVE, random.choice(voters)),), transition
+        if len(voters) < 4:
+            if roll < 0.1:
+                return Change(ChangeType.UPDATE, random.choice(voters))
+            return Change(ChangeType.ADD_LEARNER, new)
+        if roll < 0.15:
+            return Change(ChangeType.ADD_VOTER, new)
+        kind = ChangeType.ADD_LEARNER if roll < 0.35 else ChangeType.REMOVE
+        return Change(kind, random.choice(voters))

@@ -17,7 +17,6 @@ from typing import TYPE_CHECKING
 
 from kvnode._core.raft.errors import LogLostError
 from kvnode._core.raft.ready import Ready
-from kvnode._core.raft.types import Role
 from kvnode._core.shared.counters import SharedCounters
 from kvnode._core.state.machine import Machine
 from kvnode._core.storage.layered_store import LayeredStore
@@ -29,7 +28,6 @@ from kvnode.base.system_calls import memfd_create
 from kvnode.net.frames import Hello
 from kvnode.net.peer_frames import START_BYTES, incarnation_after
 from kvnode.raft.node import Node
-from kvnode.raft.reads import lease_holds
 from kvnode.server.consensus.consensus import Consensus, create_consensus
 from kvnode.server.process import EXIT_REMOVED, Founder, Layout, Start
 from kvnode.storage.log.log import Log
@@ -75,14 +73,9 @@ class CheckedNode(Node):
         return random.member
 
     def ready(self) -> Ready | None:
-        member = self.member
-        if member.sim.lease and self.role == Role.LEADER and (
-            self.reads.waiting or self.reads.remote
-        ):
-            member.sim.lease_reads += lease_holds(self)
         ready = super().ready()
         if ready is not None:
-            member.sim.checks.on_ready(member, ready)
+            self.member.sim.checks.on_ready(self.member, ready)
         return ready
 
     def withhold(self, withheld: bool) -> None:
@@ -301,7 +294,7 @@ class Member:
         config = Config(
             name=f"m{self.id}", heartbeat_interval=TICK_MS,
             election_timeout=TICK_MS * ELECTION_TICKS, pre_vote=self.sim.pre_vote,
-            read_lease=self.sim.lease, wal_segment_bytes=SEGMENT_BYTES,
+            wal_segment_bytes=SEGMENT_BYTES,
             compaction_batch_limit=5, flush_interval=self.sim.policy.seconds, scrub_period=1.0,
             initial_election_tick_advance=self.sim.world.chance(0.5),
         )

@@ -14,7 +14,7 @@ from dataclasses import dataclass
 from kvnode._core.raft.configuration import Configuration
 from kvnode._core.raft.types import Role
 from kvnode.base.ids import MemberID
-from kvnode.raft.quorum import VoteResult, joint_votes
+from kvnode.raft.quorum import VoteResult, tally
 from kvnode.storage.flusher import Policy
 from tests.oracle.requests import UserChange
 from tests.sim.checks import Checks
@@ -31,7 +31,6 @@ LOG_MATCHING_US = 3 * SECOND
 CLIENTS = 6
 MEMTABLE_BYTES = (16 << 10, 32 << 10, 64 << 10, 1 << 20)    # an empty table takes 5 KiB
 FLUSH_SECONDS = (0.3, 1.0, 3.0, 10.0)
-LEASE_DRIFT = 0.05   # per clock, so that any two stay within NodeConfig.lease_drift_ticks
 
 
 @dataclass
@@ -52,7 +51,6 @@ class Report:
     watch_streams: int
     watch_compacted: int
     sole_reads: int
-    lease_reads: int
     reordered: int
     old_detected: int
     old_undetected: int
@@ -81,14 +79,13 @@ class Simulation:
         # This choice uses no random number, so it doesn't affect the seeds without users.
         self.accounts = MemoryAccounts() if options.pop("users", seed % 6 == 5) else None
         random = self.world.random
-        self.lease = bool(options.pop("read_lease", random.random() < 0.25))
-        self.drift = LEASE_DRIFT if self.lease else random.choice([0.0, 0.05, 0.3])
+        self.drift = random.choice([0.0, 0.05, 0.3])
         self.pre_vote = bool(options.pop("pre_vote", random.random() < 0.85))
         self.policy = Policy(random.choice(FLUSH_SECONDS), random.choice(MEMTABLE_BYTES))
         self.options = {"message_bytes_max": random.choice([2000, 1 << 20]),
                         "window_messages_max": random.choice([2, 256]),
                         "tail_bytes_max": random.choice([0, 4000, 1 << 26]),
-                        "check_quorum": self.lease or random.random() < 0.9,
+                        "check_quorum": random.random() < 0.9,
                         "learner_lag_max": 50, **options}
         self.network = Network(self.world)
         self.checks = Checks(self)
@@ -98,9 +95,8 @@ class Simulation:
         self.ended = False
         self.converged = False     # stays False if the quorum is lost for good
         self.revision = 1
-        self.quiet_until = 0   # clients only read until this time
         self.refused = self.retries = self.elections = self.snapshots = self.changes = 0
-        self.crashes = self.sole_reads = self.lease_reads = self.watch_compacted = 0
+        self.crashes = self.sole_reads = self.watch_compacted = 0
         self.watch_events = self.watch_streams = 0
         self.old_detected = self.old_undetected = self.old_refused = 0
         self.appliers_lost = self.repaired = self.flushes = self.stalls = self.bypasses = 0
@@ -123,7 +119,7 @@ class Simulation:
 
     def draw_rate(self, wild: bool = False) -> float:
         """Returns a random rate for a member's clock."""
-        drift = self.drift if self.lease or not wild else 0.6
+        drift = 0.6 if wild else self.drift
         return 1.0 + self.world.random.uniform(-drift, drift)
 
     def client_names(self) -> list[str]:
@@ -202,9 +198,9 @@ class Simulation:
         if not up:
             return False
         newest = max((self.members[m].node for m in up), key=lambda node: node.configuration_index)
-        needed = newest.configuration
-        return any(self.members[m].stale for m in needed.all_voters() if m not in up) and (
-            joint_votes(needed.voters, needed.outgoing, up) != VoteResult.WON)
+        voters = newest.configuration.voters
+        return any(self.members[m].stale for m in voters if m not in up) and (
+            tally(voters, up) != VoteResult.WON)
 
     def has_converged(self) -> bool:
         leader = self.leader()
@@ -218,11 +214,10 @@ class Simulation:
         states = {(m.machine.applied_index, m.machine.state_hash) for m in here if m.up}
         if len(states) != 1 or not all(m.up for m in here):
             return False
-        # In an explicit joint phase, a departing member still votes but is no longer in the table.
         table = leader.consensus.membership.table.members
         known = {row.id: row.starts for row in table.values()}
         # A single member does not publish its start count.
-        return leader.node.configuration.joint or len(table) == 1 or all(
+        return len(table) == 1 or all(
             known.get(m.id, m.incarnation) == m.incarnation for m in here)
 
     def describe(self, member: Member) -> str:
@@ -283,7 +278,7 @@ class Simulation:
             self.world.seed, len(self.members), self.world.now, len(self.history), len(done),
             self.retries, self.elections, self.snapshots, self.changes, self.crashes,
             self.watch_events, self.watch_streams, self.watch_compacted, self.sole_reads,
-            self.lease_reads, self.network.reordered, self.old_detected, self.old_undetected,
+            self.network.reordered, self.old_detected, self.old_undetected,
             self.old_refused, self.appliers_lost, self.repaired,
             sum(isinstance(o.request, UserChange) and o.end is not None for o in self.history),
             self.flushes, self.stalls, self.bypasses, self.world.faults, silence,

@@ -83,9 +83,8 @@ def test_bug_is_caught(bug: Callable[[Patch], None]) -> None:
     print(f"\n{bug.__name__}: {found[0]} seeds, {found[1]}")
 
 
-# These have needed 50 to 130 seeds.
-RARE_BUGS = [bugs.installed_before_the_record_is_durable, bugs.lease_with_excessive_drift,
-             bugs.no_guard_after_a_restart]
+# This one has needed 50 to 130 seeds.
+RARE_BUGS = [bugs.installed_before_the_record_is_durable]
 
 
 @pytest.mark.parametrize("bug", [

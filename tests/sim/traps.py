@@ -11,7 +11,7 @@ from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING
 
-from kvnode._core.raft.configuration import Change, ChangeType, Transition
+from kvnode._core.raft.configuration import Change, ChangeType
 from kvnode._core.raft.errors import ProposalRefusedError
 from kvnode._core.raft.types import Role
 from kvnode.base.ids import MemberID
@@ -110,73 +110,22 @@ class Traps:
         self.world.after(asleep, wake)
         self.world.after(asleep + SECOND // 2, self.network.cut.clear)
 
-    def election_during_lease(self) -> None:
-        """Tries to elect a new leader while the old leader's read lease is still valid.
-
-        One follower stops receiving from the leader and campaigns without success. Just before its
-        next attempt, the other followers restart and the leader is cut off. Clients don't write
-        beforehand, so all logs are equal.
-        """
-        leader = self.leader()
-        if leader is None or self.world.now < self.sim.quiet_until:
-            return
-        voters = [self.sim.members[v] for v in leader.node.configuration.voters if v != leader.id]
-        voters = [v for v in voters if v.up and not v.frozen]
-        near = [v for v in voters if v.node.leader == leader.id
-                and v.node.log.last_index + 5 > leader.node.log.last_index]
-        if len(voters) < 2 or not near:
-            return
-        self.faults.count("election during a read lease")
-        candidate = self.world.random.choice(near)
-        restarting = [v for v in voters if v is not candidate]
-        self.sim.quiet_until = self.world.now + 7 * SECOND
-        end = self.world.now + 6 * SECOND
-
-        def strike() -> None:
-            for member in restarting:
-                if member.up:
-                    member.crash(power=False)
-                    self.world.after(50 * MS, partial(self.start, member))
-            self.cut_off(leader)
-            self.sim.quiet_until = 0
-            self.pin_readers(leader, 2 * SECOND)
-            self.world.after(2 * SECOND, self.network.cut.clear)
-
-        def poll() -> None:
-            up = leader.up and candidate.up and not candidate.frozen
-            if not up or leader.node.role != Role.LEADER or self.faults.ended:
-                self.sim.quiet_until = 0
-                return
-            self.network.cut.add((leader.id, candidate.id))   # another fault may have restored it
-            node = candidate.node
-            if not node.leader and 0 < node.random_election_ticks - node.election_elapsed <= 3:
-                strike()
-            elif self.world.now < end:
-                self.world.after(20 * MS, poll)
-
-        self.world.after(1200 * MS, poll)   # let messages in flight arrive first
-
-    def start(self, member: Member) -> None:
-        if not member.up and not member.gone and not member.stale:
-            member.start(power_lost=False)
-
     # --- two quorums ----------------------------------------------------------------------------
 
-    def split_joint(self) -> None:
-        """Proposes a joint change, then cuts the leader and new voters off from the old voters."""
+    def split_during_change(self) -> None:
+        """Proposes a change of voters, then cuts the leader and a new voter off from the others."""
         leader = self.leader()
         if leader is None or not self.faults.can_lose_voter(leader):
             return
         voters = [v for v in leader.node.configuration.voters if v != leader.id]
-        out = self.world.random.sample(voters, len(voters) // 2)
-        new = [MemberID(self.sim.next_id + i) for i in range(len(out))]
-        changes = [Change(ChangeType.REMOVE, member) for member in out]
-        changes += [Change(ChangeType.ADD_VOTER, member) for member in new]
+        new = [MemberID(self.sim.next_id)] if len(voters) < 3 else []
         try:
-            leader.node.propose_configuration(tuple(changes), transition=Transition.JOINT_EXPLICIT)
+            leader.node.propose_configuration(
+                Change(ChangeType.ADD_VOTER, new[0]) if new
+                else Change(ChangeType.REMOVE, self.world.random.choice(voters)))
         except ProposalRefusedError:
             return
-        self.faults.count("joint change and partition")
+        self.faults.count("membership change and partition")
         self.sim.changes += 1
         for member in new:
             self.sim.add_member(member)

@@ -12,7 +12,6 @@ from kvnode._core.raft.configuration import (
     ChangeType,
     Configuration,
     ConfigurationChange,
-    Transition,
     apply_change,
     first_change,
 )
@@ -27,9 +26,9 @@ FOUNDERS = Configuration((1, 2))
 
 
 def change(*changes: tuple[ChangeType, int], rows: tuple[Member, ...] = (),
-           transition: Transition = Transition.AUTO) -> ConfigurationChange:
+           replace: bool = False) -> ConfigurationChange:
     return ConfigurationChange(
-        tuple(Change(*one) for one in changes), transition, encode_members(rows))
+        tuple(Change(*one) for one in changes), encode_members(rows), replace)
 
 
 def test_each_change_updates_the_table() -> None:
@@ -61,11 +60,11 @@ def test_last_backup_time_survives_removal_of_the_member_that_recorded_it() -> N
 
 def test_a_replaced_configuration_keeps_one_and_removes_the_others() -> None:
     table = MemberTable.of([A, B, C])
-    alone = change((ChangeType.ADD_VOTER, 3), transition=Transition.REPLACE)
+    alone = change((ChangeType.ADD_VOTER, 3), replace=True)
     table = table.apply(alone)
     assert table.members == {3: C._replace(learner=False, promote=False)}
     assert table.removed == {1, 2}
-    assert apply_change(Configuration((1, 2), (1,), (3,)), alone) == Configuration((3,))
+    assert apply_change(Configuration((1, 2), (3,)), alone) == Configuration((3,))
 
 
 @pytest.mark.parametrize("seed", range(20))

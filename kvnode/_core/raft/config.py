@@ -55,10 +55,6 @@ class NodeConfig:
     the state machine. On the first start the storage is empty. All founders then pass the same
     `configuration` and `bootstrap_context` (their names and URLs), which become entry 1 of term 1.
     A joining member passes the empty configuration and waits for the leader.
-
-    With `read_lease`, a leader serves reads without a heartbeat round if a quorum has responded
-    within the last election timeout. This assumes that the members' clocks drift apart by at most
-    `lease_drift_ticks` in `election_ticks`, and that the caller ticks through `pace`.
     """
 
     id: MemberID
@@ -75,8 +71,6 @@ class NodeConfig:
     heartbeat_ticks: int = 1
     pre_vote: bool = True
     check_quorum: bool = True
-    read_lease: bool = False
-    lease_drift_ticks: int = 2
     message_bytes_max: int = MIB            # entries in one APPEND; a larger entry is sent alone
     window_messages_max: int = 256          # unacknowledged APPENDs per follower
     window_bytes_max: int = 16 * MIB
@@ -92,9 +86,5 @@ class NodeConfig:
             raise ConfigError("the member id must not be 0")
         if not 0 < self.heartbeat_ticks < self.election_ticks:
             raise ConfigError("heartbeat_ticks must be above 0 and below election_ticks")
-        if self.read_lease and not self.check_quorum:
-            raise ConfigError("lease reads need check_quorum, which delays votes during a lease")
-        if self.read_lease and self.lease_drift_ticks >= self.election_ticks:
-            raise ConfigError("lease_drift_ticks must be below election_ticks")
         if self.window_messages_max < 1 or self.window_bytes_max < self.message_bytes_max:
             raise ConfigError("a window must hold at least one whole message")

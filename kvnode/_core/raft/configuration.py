@@ -1,30 +1,29 @@
-"""The set of voters and learners, and changes to it, either single or joint.
+"""The set of voters and learners, and changes to it.
 
 A configuration is immutable. A change returns a new one or is refused with a reason.
 
-Invariants, checked by `check`:
+Invariants, checked by `check` and `apply_change`:
  C1 There is a voter, except in the empty configuration of a member that is still joining.
- C2 A member is in at most one of voters, learners and learners_next. An outgoing voter is never
-    in learners.
- C3 learners_next (voters that become learners after the joint phase) is a subset of the outgoing
-    voters. auto_leave is set only in a joint phase.
+ C2 No member is both a voter and a learner.
+ C3 A change affects one member, so every quorum before it overlaps every quorum after it. Only the
+    change that creates a cluster, and a replacement, may name several.
  C4 Ids are sorted, distinct and not 0, so equal configurations have equal encodings.
 
-Bytes of a configuration (little-endian), version 1:
+Bytes of a configuration (little-endian), version 2:
 ```
- 0 u8  version = 1
- 1 u8  flags      bit0 auto_leave
- 2 u16 voters     4 u16 outgoing     6 u16 learners     8 u16 learners_next     (counts)
-10 u16 zero
-12 u64 ids, in that order
+ 0 u8  version = 2
+ 1 u8  zero
+ 2 u16 voters     4 u16 learners     (counts)
+ 6 u16 zero
+ 8 u64 ids, in that order
 ```
-Voter 1 and learner 2: 01 00 0100 0000 0100 0000 0000 0100000000000000 0200000000000000.
+Voter 1 and learner 2: 02 00 0100 0100 0000 0100000000000000 0200000000000000.
 
-Bytes of a change, version 1:
+Bytes of a change, version 2:
 ```
- 0 u8  version = 1
- 1 u8  transition  0 auto, 1 joint with automatic leave, 2 joint with explicit leave, 3 replace
- 2 u16 count       0 with transition 0: leave the joint phase
+ 0 u8  version = 2
+ 1 u8  flags       bit0 replace
+ 2 u16 count
  4 u32 context     length of the context in bytes
  8 count x { u8 type, 7 zero, u64 member }
 .. context, opaque (a member's name and URLs)
@@ -34,7 +33,6 @@ Bytes of a change, version 1:
 from __future__ import annotations
 
 import struct
-from collections.abc import Iterable
 from enum import IntEnum
 from typing import Final, NamedTuple
 
@@ -42,8 +40,8 @@ from kvnode._core.raft.errors import ConfigurationRefusedError
 from kvnode.base.errors import DecodeError
 from kvnode.base.ids import MemberID
 
-_VERSION: Final = 1
-_HEAD: Final = struct.Struct("<BBHHHHH")
+_VERSION: Final = 2
+_HEAD: Final = struct.Struct("<BBHHH")
 _CHANGE_HEAD: Final = struct.Struct("<BBHI")
 _CHANGE: Final = struct.Struct("<QQ")   # reading the type as u64 also checks its padding
 
@@ -58,20 +56,6 @@ class ChangeType(IntEnum):
     PROMOTE = 5          # learner to voter
 
 
-class Transition(IntEnum):
-    """How a change takes effect. AUTO uses a joint phase if it changes several members.
-
-    REPLACE discards the old configuration without the agreement of its members. It can't be
-    proposed. Recovery writes it into the log of a stopped member that has lost its quorum for good.
-    Applying it also raises and compacts the revision (_core/state/machine).
-    """
-
-    AUTO = 0
-    JOINT_AUTO_LEAVE = 1
-    JOINT_EXPLICIT = 2
-    REPLACE = 3
-
-
 class Change(NamedTuple):
     """A change to one member."""
 
@@ -80,80 +64,52 @@ class Change(NamedTuple):
 
 
 class ConfigurationChange(NamedTuple):
-    """The content of an ENTRY_CONFIGURATION. Empty `changes` leave the joint phase."""
+    """The content of an ENTRY_CONFIGURATION.
 
-    changes: tuple[Change, ...] = ()
-    transition: Transition = Transition.AUTO
+    With `replace`, it discards the old configuration without the agreement of its members. That
+    can't be proposed. Recovery writes it into the log of a stopped member that has lost its quorum
+    for good. Applying it also raises and compacts the revision (_core/state/machine).
+    """
+
+    changes: tuple[Change, ...]
     context: bytes = b""
+    replace: bool = False
 
 
 class Configuration(NamedTuple):
-    """Members by role. `outgoing` holds the old voters during a joint phase."""
+    """Members by role."""
 
     voters: tuple[MemberID, ...]
-    outgoing: tuple[MemberID, ...] = ()
     learners: tuple[MemberID, ...] = ()
-    learners_next: tuple[MemberID, ...] = ()
-    auto_leave: bool = False
-
-    @property
-    def joint(self) -> bool:
-        return bool(self.outgoing)
 
     def members(self) -> tuple[MemberID, ...]:
         """Return the sorted ids of all members."""
-        return _sorted({*self.voters, *self.outgoing, *self.learners})
-
-    def all_voters(self) -> tuple[MemberID, ...]:
-        """Return the sorted ids of the voters of both halves."""
-        return _sorted({*self.voters, *self.outgoing}) if self.outgoing else self.voters
-
-
-def _sorted(ids: Iterable[MemberID]) -> tuple[MemberID, ...]:
-    return tuple(sorted(ids))
+        return tuple(sorted(self.voters + self.learners))
 
 
 EMPTY: Final = Configuration(())
 
 
 def check(configuration: Configuration) -> Configuration:
-    """Return `configuration` if C1 to C4 hold, else raise ConfigurationRefusedError."""
-    if configuration == EMPTY:
-        return configuration
-    voters, outgoing, learners, learners_next, auto_leave = configuration
-    for ids in (voters, outgoing, learners, learners_next):
+    """Return `configuration` if C1, C2 and C4 hold, else raise ConfigurationRefusedError."""
+    voters, learners = configuration
+    for ids in configuration:
         if list(ids) != sorted(set(ids)) or 0 in ids:
             raise ConfigurationRefusedError(f"C4: ids are not sorted and distinct: {ids}")
-    if not voters:
-        raise ConfigurationRefusedError("C1: no voter would be left")
-    if set(learners) & ({*voters, *outgoing}) or set(learners_next) & {*voters, *learners}:
+    if learners and not voters:
+        raise ConfigurationRefusedError("C1: there are learners, but no voter")
+    if set(voters) & set(learners):
         raise ConfigurationRefusedError(f"C2: a member has two roles: {configuration}")
-    if not set(learners_next) <= set(outgoing) or (auto_leave and not outgoing):
-        raise ConfigurationRefusedError(f"C3: joint parts without a joint phase: {configuration}")
     return configuration
 
 
 def apply_change(configuration: Configuration, change: ConfigurationChange) -> Configuration:
     """Return the configuration after `change`, or raise ConfigurationRefusedError."""
-    if change.transition == Transition.REPLACE:
-        return _apply_each(EMPTY, change.changes)
-    if not change.changes:
-        if not configuration.joint:
-            raise ConfigurationRefusedError("there is no joint phase to leave")
-        learners = _sorted({*configuration.learners, *configuration.learners_next})
-        return check(Configuration(configuration.voters, (), learners))
-    if configuration.joint:
-        raise ConfigurationRefusedError("the joint phase of an earlier change is not over")
-    # The very first change creates the cluster, so there are no old voters who could agree.
-    if configuration != EMPTY and (len(change.changes) > 1 or change.transition != Transition.AUTO):
-        auto_leave = change.transition != Transition.JOINT_EXPLICIT
-        configuration = configuration._replace(outgoing=configuration.voters, auto_leave=auto_leave)
-    return _apply_each(configuration, change.changes)
-
-
-def _apply_each(old: Configuration, changes: tuple[Change, ...]) -> Configuration:
+    old = EMPTY if change.replace else configuration
+    if old != EMPTY and len(change.changes) != 1:
+        raise ConfigurationRefusedError("C3: a change must affect exactly one member")
     voters, learners = set(old.voters), set(old.learners)
-    for kind, member in changes:
+    for kind, member in change.changes:
         _check_change(kind, member, member in voters, member in learners)
         if kind != ChangeType.UPDATE:
             voters.discard(member)
@@ -164,18 +120,14 @@ def _apply_each(old: Configuration, changes: tuple[Change, ...]) -> Configuratio
             learners.add(member)
     if not voters:
         raise ConfigurationRefusedError("C1: no voter would be left")
-    # A demoted voter keeps voting in the outgoing half until the joint phase ends.
-    demoted = learners.intersection(old.outgoing)
-    return check(old._replace(
-        voters=_sorted(voters), learners=_sorted(learners - demoted), learners_next=_sorted(demoted)
-    ))
+    return check(Configuration(tuple(sorted(voters)), tuple(sorted(learners))))
 
 
 def first_change(configuration: Configuration, context: bytes) -> ConfigurationChange:
-    """Return the change that turns the empty configuration into this one, which is not joint."""
+    """Return the change that turns the empty configuration into this one."""
     changes = [Change(ChangeType.ADD_VOTER, member) for member in configuration.voters]
     changes += [Change(ChangeType.ADD_LEARNER, member) for member in configuration.learners]
-    return ConfigurationChange(tuple(changes), Transition.AUTO, context)
+    return ConfigurationChange(tuple(changes), context)
 
 
 def _check_change(kind: ChangeType, member: MemberID, is_voter: bool, is_learner: bool) -> None:
@@ -195,9 +147,8 @@ def _check_change(kind: ChangeType, member: MemberID, is_voter: bool, is_learner
 
 def encode_configuration(configuration: Configuration) -> bytes:
     """Encode a configuration for the log or a snapshot."""
-    parts = configuration[:4]
-    head = _HEAD.pack(_VERSION, configuration.auto_leave, *map(len, parts), 0)
-    ids = [member for part in parts for member in part]
+    ids = configuration.voters + configuration.learners
+    head = _HEAD.pack(_VERSION, 0, len(configuration.voters), len(configuration.learners), 0)
     return head + struct.pack(f"<{len(ids)}Q", *ids)
 
 
@@ -205,37 +156,36 @@ def decode_configuration(data: bytes) -> Configuration:
     """Inverse of `encode_configuration`; raises DecodeError only."""
     if len(data) < _HEAD.size:
         raise DecodeError("configuration: too short")
-    version, flags, *counts, zero = _HEAD.unpack_from(data)
-    if version != _VERSION or flags > 1 or zero:
+    version, flags, voters, learners, zero = _HEAD.unpack_from(data)
+    if version != _VERSION or flags or zero:
         raise DecodeError(f"configuration: unknown version {version} or flags {flags}")
-    if len(data) != _HEAD.size + 8 * sum(counts):
+    if len(data) != _HEAD.size + 8 * (voters + learners):
         raise DecodeError("configuration: the length does not match the counts")
-    ids = iter(struct.unpack_from(f"<{sum(counts)}Q", data, _HEAD.size))
-    parts = [tuple(next(ids) for _ in range(count)) for count in counts]
+    ids = struct.unpack_from(f"<{voters + learners}Q", data, _HEAD.size)
     try:
-        return check(Configuration(parts[0], parts[1], parts[2], parts[3], bool(flags)))
+        return check(Configuration(ids[:voters], ids[voters:]))
     except ConfigurationRefusedError as error:
         raise DecodeError(f"configuration: {error}") from error
 
 
 def encode_change(change: ConfigurationChange) -> bytes:
     """Encode the data of an ENTRY_CONFIGURATION."""
-    head = _CHANGE_HEAD.pack(_VERSION, change.transition, len(change.changes), len(change.context))
+    head = _CHANGE_HEAD.pack(_VERSION, change.replace, len(change.changes), len(change.context))
     return head + b"".join(_CHANGE.pack(*item) for item in change.changes) + change.context
 
 
 def is_replacement(data: bytes) -> bool:
-    """Return whether the data of an ENTRY_CONFIGURATION has the transition REPLACE."""
-    return data[:2] == bytes((_VERSION, Transition.REPLACE))
+    """Return whether the data of an ENTRY_CONFIGURATION has the flag `replace`."""
+    return data[:2] == bytes((_VERSION, True))
 
 
 def decode_change(data: bytes) -> ConfigurationChange:
     """Inverse of `encode_change`; raises DecodeError only."""
     if len(data) < _CHANGE_HEAD.size:
         raise DecodeError("configuration change: too short")
-    version, transition, count, context_bytes = _CHANGE_HEAD.unpack_from(data)
-    if version != _VERSION:
-        raise DecodeError(f"configuration change: unknown version {version}")
+    version, flags, count, context_bytes = _CHANGE_HEAD.unpack_from(data)
+    if version != _VERSION or flags > 1:
+        raise DecodeError(f"configuration change: unknown version {version} or flags {flags}")
     context_at = _CHANGE_HEAD.size + _CHANGE.size * count
     if len(data) != context_at + context_bytes:
         raise DecodeError("configuration change: the length does not match the counts")
@@ -244,6 +194,6 @@ def decode_change(data: bytes) -> ConfigurationChange:
             Change(ChangeType(kind), MemberID(member))
             for kind, member in _CHANGE.iter_unpack(data[_CHANGE_HEAD.size : context_at])
         )
-        return ConfigurationChange(changes, Transition(transition), bytes(data[context_at:]))
+        return ConfigurationChange(changes, bytes(data[context_at:]), bool(flags))
     except ValueError as error:
         raise DecodeError(f"configuration change: {error}") from error

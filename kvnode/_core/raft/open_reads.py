@@ -9,11 +9,10 @@ from kvnode.base.ids import Index, MemberID
 
 @dataclass(slots=True)
 class Round:
-    """A heartbeat round in progress. A round without reads still renews the lease."""
+    """A heartbeat round in progress."""
 
     number: int
     index: Index                          # the commit index when the round started
-    started: int                          # tick
     contexts: list[object]                # this member's reads
     remote: list[tuple[MemberID, int]]    # (follower, number of its batch)
 
@@ -26,7 +25,6 @@ class Reads:
         self.remote: list[tuple[MemberID, int]] = []
         self.rounds: deque[Round] = deque()
         self.number = 0                               # of the latest round
-        self.lease_until = 0                          # tick
         self.next_batch = first_batch
         self.forwarded: dict[int, tuple[int, list[object]]] = {}   # batch: (tick sent, reads)
         self.answered: list[ReadState] = []
@@ -37,7 +35,6 @@ class Reads:
             self.waiting.extend(round_.contexts)
         self.rounds.clear()
         self.remote.clear()
-        self.lease_until = 0
         for _, contexts in self.forwarded.values():
             self.waiting.extend(contexts)
         self.forwarded.clear()

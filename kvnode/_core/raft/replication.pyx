@@ -85,7 +85,7 @@ cdef class Replication:
         self.role_number = role_number
 
     cpdef bint is_voter(self):
-        return self.id in self.configuration.voters or self.id in self.configuration.outgoing
+        return self.id in self.configuration.voters
 
     # Sending.
 
@@ -194,10 +194,8 @@ cdef class Replication:
     # Committing.
 
     cpdef uint64_t reached(self, tuple voters) except? 0:
-        """Return the highest index that is durable on a majority. No voters means no limit."""
+        """Return the highest index that is durable on a majority."""
         cdef list values = []
-        if not voters:
-            return <uint64_t> -1
         for member in voters:
             if member == self.id:
                 values.append(self.log.persisted)
@@ -211,10 +209,7 @@ cdef class Replication:
         cdef RaftLog log = self.log
         cdef uint64_t index
         while self.role_number == LEADER:
-            index = log.persisted
-            if not self.sole:
-                index = min(self.reached(self.configuration.voters),
-                            self.reached(self.configuration.outgoing))
+            index = log.persisted if self.sole else self.reached(self.configuration.voters)
             if index <= log.committed or log.term(index) != self.term:
                 return
             assert index >= self.term_first_index, "R4: counted an older term's entry"
@@ -227,8 +222,6 @@ cdef class Replication:
         if log.changes and <uint64_t> log.changes[0][0] <= log.committed:
             self.enact_committed()
         self.uncommitted_bytes -= release_up_to(self.uncommitted, index)
-        if self.role_number == LEADER and self.configuration.auto_leave:
-            self.maybe_leave_joint()
 
     def forget_uncommitted(self):
         """Reset the count of uncommitted bytes after a change of role."""

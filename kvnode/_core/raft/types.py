@@ -34,7 +34,7 @@ READ_INDEX_RESPONSE: Final = 13
 TRANSFER_LEADER: Final = 14
 MESSAGE_TYPES: Final = frozenset(range(APPEND, TRANSFER_LEADER + 1))
 
-# `Message.context` of a VOTE when the leader requested the election. Voters ignore its lease.
+# `Message.context` of a VOTE when the leader requested the election. Voters don't ignore it.
 CONTEXT_TRANSFER: Final = 1
 # `Message.context` of an APPEND that only carries the commit index and needs no acknowledgement.
 CONTEXT_COMMIT: Final = 2

@@ -51,7 +51,6 @@ from kvnode.net.link import GONE, Endpoint, Message, Peer
 from kvnode.net.peer_frames import PeerFrame
 from kvnode.net.process_sockets import Router
 from kvnode.raft.node import Node
-from kvnode.raft.pace import Pace
 from kvnode.server.consensus.alarms import SpaceWatch
 from kvnode.server.consensus.disk_monitor import DiskMonitor
 from kvnode.server.consensus.handover import Handover
@@ -94,7 +93,6 @@ class Consensus:
         self.proposals = Proposals()
         self.leader = 0
         self.had_leader = False
-        self.pace = Pace(config.heartbeat_interval * 1000, loop.clock_us())
         self.space = SpaceWatch(config.quota_backend_bytes, start.member, self.is_absent)
         self.applier = applier = ApplierLink(server, loop, config.buffers.queue)
         self.members = members = MemberLinks(loop, outside.peers, node.report_gone)
@@ -232,13 +230,12 @@ class Consensus:
 
     def on_tick(self) -> None:
         """Run the periodic work. Called once per heartbeat interval."""
-        now = self.loop.clock_us()
         self.starts.on_tick()
         if not self.starts.waiting:
-            self.pace.on_timer(self.node, now)
+            self.node.tick()
         self.liveness.on_tick(self.counters, self.applier)
         if not self.node.muted:
-            self.counters.set(CONSENSUS_LIVENESS, now)
+            self.counters.set(CONSENSUS_LIVENESS, self.loop.clock_us())
         self.snapshots.on_tick()
         self.membership.on_tick()
         self.integrity.on_tick()
@@ -281,8 +278,6 @@ class Consensus:
             self.leases.turn()
         if self.membership.requests:
             self.membership.turn()
-        if node.reads.waiting or node.reads.remote:
-            self.pace.before_reads(node, self.loop.clock_us())
         if proposals.waiting and node.leader:
             if node.role != RaftRole.LEADER:
                 self.leases.on_role()   # a leader deposed in this turn drops its revocations first

@@ -189,9 +189,7 @@ class Membership:
         """
         if self.node.configuration.members() == (self.start.member,) and self.table_lags():
             return
-        table = self.table.members
-        # A member that a joint change removes from the table votes until the joint phase ends.
-        removed = self.table.removed - {*self.node.configuration.members()}
+        table, removed = self.table.members, self.table.removed
         for member in removed:
             self.starts.known.pop(member, None)
         self.starts.learn({m.id: m.starts for m in table.values()})
@@ -472,7 +470,7 @@ class Membership:
             log.warning(f"a membership change was refused: {error}")
             return Code.NOT_ENOUGH_STARTED
         try:
-            index, _ = node.propose_configuration((change,), context)
+            index, _ = node.propose_configuration(change, context)
         except LearnerNotReadyError:
             # Raft clears `recent_active` at every election timeout, so the refusal may be brief.
             lag = node.log.last_index - node.progress[change.member].match

@@ -29,7 +29,6 @@ from kvnode.net.link import Endpoint, Message
 from kvnode.net.peer_endpoints import PeerEndpoints
 from kvnode.net.peer_sockets import PeerSockets
 from kvnode.raft.node import Node
-from kvnode.raft.pace import lease_drift_ticks
 from kvnode.server.consensus.membership import first_table
 from kvnode.server.consensus.starts import StartFiles
 from kvnode.server.loop import Loop
@@ -158,7 +157,6 @@ def make_node(start: Start, wal: Log, hello: Hello, rng: random.Random) -> Node:
     applied = max(hello.applied_index, state.snapshot_index)
     if hello.flags & QUARANTINED:
         applied = max(applied, wal.first_index - 1)
-    ticks = config.election_timeout // config.heartbeat_interval
     return Node(
         NodeConfig(
             id=MemberID(start.member),
@@ -171,11 +169,9 @@ def make_node(start: Start, wal: Log, hello: Hello, rng: random.Random) -> Node:
             snapshot_index=Index(state.snapshot_index),
             snapshot_term=Term(state.snapshot_term),
             applied=Index(applied),
-            election_ticks=ticks,
+            election_ticks=config.election_timeout // config.heartbeat_interval,
             pre_vote=config.pre_vote,
             tail_bytes_max=config.buffers.queue,
             window_bytes_max=max(MIB, config.buffers.queue // 4),
-            read_lease=config.read_lease,
-            lease_drift_ticks=lease_drift_ticks(ticks),
         )
     )

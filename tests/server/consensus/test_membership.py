@@ -25,8 +25,7 @@ from kvnode.state.members import MemberTable
 IDS = tuple(map(MemberID, (1, 2, 3)))
 
 
-def test_start_count_of_a_leaving_member_is_kept_until_the_joint_change_ends() -> None:
-    """The member still votes until then, so peers must be able to detect a stale copy of it."""
+def test_start_count_of_a_member_is_kept_until_it_is_removed() -> None:
     reported: list[Any] = []
     net = SimpleNamespace(set_known=lambda *known: reported.append(deepcopy(known)))
     links: Any = SimpleNamespace(handlers={}, net=net, set_members=lambda urls, listen: None)
@@ -42,12 +41,9 @@ def test_start_count_of_a_leaving_member_is_kept_until_the_joint_change_ends() -
         membership.on_table(Members(1, table.encode()).encode())
 
     learn(1, 2, 3)
-    node.configuration = Configuration(IDS[:2], outgoing=IDS)
-    learn(1, 2)
     node.configuration = Configuration(IDS[:2])
     learn(1, 2)
     assert [(removed, starts) for removed, starts, _ in reported] == [
-        (frozenset(), {1: 10, 2: 20, 3: 30}),
         (frozenset(), {1: 10, 2: 20, 3: 30}),
         (frozenset({3}), {1: 10, 2: 20}),
     ]

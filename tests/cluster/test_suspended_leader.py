@@ -1,4 +1,4 @@
-"""Checks that a leader that was suspended past the end of its read lease serves no stale reads.
+"""Checks that a leader that was suspended until it had a successor serves no stale reads.
 
 A read that started before the suspension proves little. So these tests send reads to the suspended
 member after the others have acknowledged newer writes, and add them to the checked history.
@@ -17,8 +17,8 @@ from tests.support.cluster import Cluster
 from tests.support.linear import wait_until
 from tests.support.stale_reads import Reader
 
-FLAGS = ("--flush-interval", "200ms", "--read-lease")
-PAUSES = (0.3, 0.7, 0.85, 1.0, 1.3)   # around the lease's end and the first elections
+FLAGS = ("--flush-interval", "200ms")
+PAUSES = (0.3, 0.7, 0.85, 1.0, 1.3)   # around the first elections
 
 
 def long_pause(made: Trial, role: str) -> int:
@@ -56,27 +56,11 @@ def short_pauses(made: Trial) -> Iterator[int]:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("count", [3, 5])
-def test_leader_is_suspended_past_its_lease(tmp_path: Path, count: int) -> None:
-    name = f"read leases, sleep, {count}"
+def test_a_suspended_leader_serves_no_stale_reads(tmp_path: Path, count: int) -> None:
+    name = f"suspended leader, {count}"
     with trial(name, lambda: Cluster(tmp_path, count, *FLAGS), pinned=True) as made:
         answered = [long_pause(made, role)
                     for role in ("", "consensus", "", "consensus", "applier", "gateway")]
         answered += short_pauses(made)
     print(f"successful reads from a suspended leader: {answered}")
     assert min(answered[:4]) > 0
-
-
-@pytest.mark.slow
-def test_leaders_with_leases_are_killed(tmp_path: Path) -> None:
-    """A restarted member must honor a lease that it no longer remembers (`guard_until`)."""
-    with trial("read leases, kills", lambda: Cluster(tmp_path, 3, *FLAGS), pinned=True) as made:
-        for turn in range(6):
-            if turn % 2:
-                leader = made.kill_leader()
-            else:
-                leader = made.cluster.leader()
-                made.kill_process(leader, "consensus")
-            made.wait_ops()
-            if turn % 2:
-                leader.start()
-            made.wait_ops(60)
