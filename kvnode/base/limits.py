@@ -61,6 +61,7 @@ HTTP_BODY_SECONDS = 60.0                    # for the whole body of a single cal
 HTTP_IDLE_SECONDS = 120                     # keep-alive: between requests
 HTTP_STALL_SECONDS = 300.0                  # for a client that stops reading its response
 HTTP_LINGER_SECONDS = 2.0                   # after responding to a request that is still arriving
+WEBSOCKET_PING_SECONDS = 20.0               # a client that is silent for twice as long is dropped
 HTTP_VALUES_MAX = 200_000                   # JSON values in one body
 HTTP_STREAM_BYTES_MAX = 64 * KIB            # one client message in a stream (watch, keep-alive)
 HTTP_AHEAD_BYTES_MAX = 64 * KIB             # input that is read ahead before reading pauses

@@ -108,7 +108,7 @@ class Application:
 
     def _host_allowed(self, scope: Scope) -> bool:
         hosts = self.config.host_whitelist or ("*",)
-        return scope["scheme"] in ("https", "wss") or "*" in hosts or _host(scope) in hosts
+        return scope["scheme"] == "https" or "*" in hosts or _host(scope) in hosts
 
     def _cors(self, scope: Scope) -> Headers:
         allowed = self.config.cors or ("*",)

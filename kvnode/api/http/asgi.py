@@ -78,7 +78,6 @@ async def body_chunks(receive: Receive) -> AsyncIterator[bytes]:
             if not message["more_body"]:
                 return
         elif message["type"] == "websocket.receive":
-            text = message.get("text")
-            yield (message["bytes"] if text is None else text.encode()) + b"\n"
+            yield message["bytes"] + b"\n"
         else:
             raise DisconnectedError

@@ -31,9 +31,7 @@ from kvnode.api.calls import spawn
 from kvnode.api.http.asgi import (
     App,
     Message,
-    Receive,
     Scope,
-    Send,
     http_scope,
     request_cost,
     text_response,
@@ -257,25 +255,27 @@ class Connection(asyncio.Protocol):
         app, length = self.app, int(fields.get(b"content-length", 0))
         connection = _tokens(fields.get(b"connection", b""))
         upgrade = _tokens(fields.get(b"upgrade", b"")) if b"upgrade" in connection else ()
+        scope = http_scope(self.scheme, request.method.decode(), target, headers, self.user)
+        scope.update(client=self.peer, holder=self.holder)
         if b"websocket" in upgrade and target.startswith(b"/v3"):
             if request.method == b"GET" and not http10:
-                if self.reader.trailing_data[0]:
+                if self.reader.trailing_data[0] or length or chunked:
                     raise h11.RemoteProtocolError("data before the end of the handshake", 400)
                 self.ended = True
                 self.transport.pause_reading()
-                spawn(self._become_websocket(request))
+                self.holder.add(2 * request_cost(target, headers))
+                scope["type"] = "websocket"
+                spawn(self._become_websocket(scope))
                 return
             app = text_response(405, "Method Not Allowed")
         elif length > self.body_bytes_max and not chunked:
             app = body_too_large(self.body_bytes_max).response
         keep_alive = b"keep-alive" in connection if http10 else b"close" not in connection
         expects = self.reader.they_are_waiting_for_100_continue and (length > 0 or chunked)
-        scope = http_scope(self.scheme, request.method.decode(), target, headers, self.user)
-        scope.update(client=self.peer, holder=self.holder)
         self.exchange = Exchange(self, scope, http10, keep_alive, expects)
         spawn(self.exchange.run(app, request_cost(target, headers)))
 
-    async def _become_websocket(self, request: h11.Request) -> None:
+    async def _become_websocket(self, scope: Scope) -> None:
         """Load the WebSocket protocol, and hand the transport over to it."""
         try:
             module = await asyncio.to_thread(import_module, "kvnode.api.http.websocket")
@@ -285,23 +285,12 @@ class Connection(asyncio.Protocol):
         if self.draining or self.transport.is_closing():
             self.transport.abort()
         else:
-            connection_errors.guarded(self._hand_over, self.transport.abort)(module, request)
+            connection_errors.guarded(self._hand_over, self.transport.abort)(module, scope)
 
-    def _hand_over(self, module: ModuleType, request: h11.Request) -> None:
-        """Start the WebSocket protocol. It parses the headers again, and resumes reading."""
-
-        async def app(scope: Scope, receive: Receive, send: Send) -> None:
-            scope.update(common_name=self.user, client=self.peer, holder=self.holder)
-            await self.app(scope, receive, send)
-
+    def _hand_over(self, module: ModuleType, scope: Scope) -> None:
         self.connections.discard(self)
-        self.holder.add(2 * request_cost(request.target, request.headers))
-        protocol = module.WebSocket(app, self.body_bytes_max, self.connections, self.holder)
-        protocol.connection_made(self.transport)
-        self.transport.set_protocol(protocol)
-        lines = [b"GET %s HTTP/1.1" % request.target, b"upgrade: websocket"]
-        lines += [b"%s: %s" % item for item in request.headers if item[0] != b"upgrade"]
-        protocol.data_received(b"\r\n".join([*lines, b"", b""]))
+        self.transport.set_protocol(module.WebSocket(
+            self.transport, self.app, scope, self.body_bytes_max, self.connections))
 
     def on_responded(self, keep_alive: bool) -> None:
         """Continue with the next request, or close the connection."""

@@ -374,7 +374,6 @@ class JsonCall:
         async def on_response(raw: bytes) -> None:
             await emit("result", json_mapping.encode(rpc.response.FromString(raw)))
 
-        await self.receive()
         await self.send({"type": "websocket.accept"})
         try:
             if rpc.server_streams:

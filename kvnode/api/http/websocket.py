@@ -1,128 +1,260 @@
-"""WebSockets, served by uvicorn. Importing it takes 40 ms and 3.5 MiB, so `http1` loads this
-module in a thread, and only when a client opens a WebSocket."""
+"""A WebSocket connection. The sans-I/O protocol of `websockets` checks the handshake and frames.
+
+Caller: api/http/http1, which has parsed the request. It loads this module in a thread, and only
+when a client opens a WebSocket. The application gets ASGI's messages, but no `websocket.connect`,
+and text arrives as `bytes`.
+
+Invariants:
+  1. Nothing is read until the application has accepted the handshake.
+  2. The client is charged for all input that the application has not received, and for all output
+     that is unsent.
+  3. A client that neither sends nor reads anything for two ping intervals is disconnected.
+"""
 
 from __future__ import annotations
 
+import asyncio
 import logging
 import time
+from collections import deque
 from typing import Any
 
-from uvicorn.config import Config
-from uvicorn.protocols.utils import ClientDisconnected
-from uvicorn.protocols.websockets.websockets_sansio_impl import WebSocketsSansIOProtocol
-from uvicorn.server import ServerState
-from websockets.exceptions import InvalidState
+from websockets.datastructures import Headers
+from websockets.exceptions import InvalidHeader
+from websockets.frames import CloseCode, Frame, Opcode
+from websockets.http11 import Request, Response
+from websockets.protocol import SEND_EOF, State
+from websockets.server import ServerProtocol
 
 from kvnode._core.admission.memory_accounts import Holder
 from kvnode._core.shared import connection_errors
-from kvnode.api.http.asgi import App, Message
-from kvnode.base.limits import HTTP_AHEAD_BYTES_MAX
-
-# The libraries log each connection without a limit, and at debug level also its tokens and
-# passwords. This module reports the errors itself.
-logging.getLogger("uvicorn.error").disabled = True
+from kvnode.api.calls import spawn
+from kvnode.api.http.asgi import App, DisconnectedError, Message, Scope
+from kvnode.base import limits
 
 SLICE_BYTES = 2048
 SLICE_SECONDS = 0.001
 FRAMING_BYTES = 14
-"""The longest header of a frame. A message in fragments is allowed a 64th of its size more."""
+"""The longest header of a frame."""
+MESSAGE_BYTES = 64
+"""The memory that a queued message takes besides its content."""
+
+# The library logs each connection without a limit, and at debug level also its tokens and
+# passwords. This module reports the errors itself.
+_silent = logging.getLogger(__name__)
+_silent.disabled = True
 
 
-class WebSocket(WebSocketsSansIOProtocol):
-    """A connection that runs the ASGI application `app`. It is in `connections` while open.
-
-    The transport must be paused at first: uvicorn can't handle a frame before the handshake ends.
-    """
+class WebSocket(asyncio.Protocol):
+    """A connection whose `transport` is paused. It is in `connections` while it is open."""
 
     responding = False
     """Shutdown does not wait for a WebSocket, because it would never end."""
 
     def __init__(
-        self, app: App, message_bytes_max: int, connections: set[Any], holder: Holder
+        self, transport: asyncio.Transport, app: App, scope: Scope, message_bytes_max: int,
+        connections: set[Any],
     ) -> None:
-        self.holder = holder
+        self.loop = asyncio.get_running_loop()
+        self.transport = transport
+        self.connections = connections
+        self.holder: Holder = scope["holder"]
+        self.protocol = ServerProtocol(state=State.OPEN, max_size=message_bytes_max, logger=_silent)
+        self.response = self._check_handshake(scope)
+        """The response to the handshake. The application may replace it with a refusal."""
+        self.accepted = False
         self.unparsed = bytearray()
-        self.buffered = 0
-        """The input that the application has not received: messages, fragments and pings."""
-        self.application = app
-        # Naming the protocol classes keeps uvicorn from importing its defaults.
-        config = Config(
-            self.serve, interface="asgi3", http=WebSocket, ws=WebSocket, lifespan="off",
-            ws_max_size=message_bytes_max, ws_per_message_deflate=False,
-            log_config=None, access_log=False, proxy_headers=False,
-        )
-        state = ServerState()
-        state.connections = connections
-        super().__init__(config, state, {})
+        self.in_parser = 0
+        """The bytes of an incomplete frame, which the library holds."""
+        self.fragments = bytearray()
+        self.is_text = False
+        self.messages: deque[bytes] = deque()
+        self.queued = 0
+        """The memory that `messages` take."""
+        self.changed = asyncio.Event()
+        self.writable = asyncio.Event()
+        self.writable.set()
+        self.silent_intervals = 0
+        self.timer = self.loop.call_later(limits.WEBSOCKET_PING_SECONDS, self._check_silence, 0)
+        connections.add(self)
+        spawn(self._run(app, scope))
 
-    async def serve(self, scope: Any, receive: Any, send: Any) -> None:
-        """Run the application. uvicorn closes the connection afterwards."""
-
-        async def receive_and_refund() -> Message:
-            message = await receive()
-            size = FRAMING_BYTES + len(message.get("bytes") or message.get("text", "").encode())
-            self.charge(max(0, self.buffered - size - size // 64))
-            self.holder.message_done()
-            return message
-
-        async def send_and_resume(message: Message) -> None:
-            if self.transport.is_closing():
-                raise ClientDisconnected
-            await send(message)
-            self.charge(self.buffered)
-            if message["type"] == "websocket.accept":
-                self.transport.resume_reading()
-
+    def _check_handshake(self, scope: Scope) -> Response:
+        headers = Headers(connection="upgrade", upgrade="websocket")    # http1 has checked these
         try:
-            await self.application(scope, receive_and_refund, send_and_resume)
-        except ClientDisconnected:
-            raise
-        except Exception as error:
-            connection_errors.report(error)
+            for name, value in scope["headers"]:
+                if name in (b"sec-websocket-key", b"sec-websocket-version"):
+                    headers[name.decode()] = value.decode("latin-1")
+        except InvalidHeader as error:
+            return self.protocol.reject(400, f"Failed to open a WebSocket connection: {error}.\n")
+        return self.protocol.accept(Request(scope["path"], headers))
+
+    def shutdown(self) -> None:
+        """Close the connection, because the gateway is stopping."""
+        if self.accepted:
+            self._fail(CloseCode.SERVICE_RESTART)
+        self._close()
+
+    # --- transport ------------------------------------------------------------------------------
+
+    def connection_lost(self, error: Exception | None) -> None:
+        self.connections.discard(self)
+        self.holder.close()
+        self.timer.cancel()
+        self._close()
 
     def data_received(self, data: bytes) -> None:
-        self.charge(self.buffered + len(data))
+        self.silent_intervals = 0
+        if not self.unparsed:
+            self._parse_soon()
+        self.unparsed += data
+        self.transport.pause_reading()
+        self._charge()
         self.holder.accounts.check()
         if self.holder.over_limit:
             self.transport.abort()
+
+    def pause_writing(self) -> None:
+        self.writable.clear()
+
+    def resume_writing(self) -> None:
+        self.silent_intervals = 0
+        self.writable.set()
+        self._charge()
+
+    def _resume_reading(self) -> None:
+        if not self.transport.is_closing():
+            self.transport.resume_reading()
+
+    @property
+    def _input_bytes(self) -> int:
+        return len(self.unparsed) + self.in_parser + len(self.fragments) + self.queued
+
+    def _charge(self) -> None:
+        if not self.transport.is_closing():
+            self.holder.set_buffered(self._input_bytes + self.transport.get_write_buffer_size())
+
+    def _flush(self) -> None:
+        """Write the library's output, and close the connection if that was its last."""
+        output = self.protocol.data_to_send()
+        if output and not self.transport.is_closing():
+            self.transport.write(b"".join(output))
+        self._charge()
+        if SEND_EOF in output:
+            self._close()
+
+    def _fail(self, code: CloseCode, reason: str = "") -> None:
+        self.protocol.fail(code, reason)
+        self._flush()
+
+    def _close(self) -> None:
+        """Close once the output is sent. The application learns of it at once."""
+        self.transport.close()
+        self.changed.set()
+        self.writable.set()
+
+    def _check_silence(self, unsent_before: int) -> None:
+        unsent = self.transport.get_write_buffer_size()
+        self.silent_intervals = 0 if unsent < unsent_before else self.silent_intervals + 1
+        if self.silent_intervals > 1:
+            self.transport.abort()
             return
-        if not self.unparsed:
-            self.parse_soon()
-        self.unparsed += data
-        self.transport.pause_reading()
+        if self.accepted and self.protocol.state is State.OPEN:
+            self.protocol.send_ping(b"")
+            self._flush()
+        self.timer = self.loop.call_later(
+            limits.WEBSOCKET_PING_SECONDS, self._check_silence, unsent)
 
-    def parse_soon(self) -> None:
-        self.loop.call_soon(connection_errors.guarded(self.parse, self.transport.abort))
+    # --- frames ---------------------------------------------------------------------------------
 
-    def parse(self) -> None:
+    def _parse_soon(self) -> None:
+        self.loop.call_soon(connection_errors.guarded(self._parse, self.transport.abort))
+
+    def _parse(self) -> None:
         """Parse for a short time. One read can hold 40,000 frames, which would take 10 MiB."""
         until = time.monotonic() + SLICE_SECONDS
         while self.unparsed and not self.transport.is_closing():
             if time.monotonic() > until:
-                self.parse_soon()
+                self._parse_soon()
                 return
-            try:
-                super().data_received(bytes(self.unparsed[:SLICE_BYTES]))
-            except InvalidState:    # uvicorn tried to refuse a bad message after a close frame
-                self.transport.abort()
+            data = bytes(self.unparsed[:SLICE_BYTES])
             del self.unparsed[:SLICE_BYTES]
-        if self.buffered <= HTTP_AHEAD_BYTES_MAX or not self.holder.must_wait(self.resume_reading):
-            self.resume_reading()
+            self.in_parser += len(data)
+            self.protocol.receive_data(data)
+            try:
+                for frame in self.protocol.events_received():
+                    assert isinstance(frame, Frame)
+                    self._on_frame(frame)
+            except UnicodeDecodeError:
+                self._fail(CloseCode.INVALID_DATA, "a text message is not UTF-8")
+            self._flush()
+        if (self._input_bytes <= limits.HTTP_AHEAD_BYTES_MAX
+                or not self.holder.must_wait(self._resume_reading)):
+            self._resume_reading()
 
-    def resume_reading(self) -> None:
-        if not self.transport.is_closing():
-            self.transport.resume_reading()
+    def _on_frame(self, frame: Frame) -> None:
+        """Collect a message. The library answers pings and close frames itself."""
+        self.in_parser = max(self.in_parser - len(frame.data) - FRAMING_BYTES, 0)
+        if frame.opcode in (Opcode.TEXT, Opcode.BINARY):
+            self.is_text = frame.opcode is Opcode.TEXT
+        elif frame.opcode is not Opcode.CONT:
+            return
+        self.fragments += frame.data
+        if frame.fin:
+            message, self.fragments = bytes(self.fragments), bytearray()
+            if self.is_text and not message.isascii():
+                message.decode()
+            self.messages.append(message)
+            self.queued += len(message) + MESSAGE_BYTES
+            self.changed.set()
 
-    def charge(self, buffered: int) -> None:
-        """Charge the client for its buffered input and output."""
-        self.buffered = buffered
-        if not self.transport.is_closing():
-            self.holder.set_buffered(buffered + self.transport.get_write_buffer_size())
+    # --- the application ------------------------------------------------------------------------
 
-    def connection_lost(self, exc: Exception | None) -> None:
-        self.holder.close()
-        super().connection_lost(exc)
+    async def _run(self, app: App, scope: Scope) -> None:
+        try:
+            if self.response.status_code == 101:
+                await app(scope, self._receive, self._send)
+            elif not self.transport.is_closing():
+                self.transport.write(self.response.serialize())
+        except DisconnectedError:
+            pass
+        except Exception as error:
+            connection_errors.report(error)
+        # After a close frame, wait for the client's. Otherwise a reset could overtake the output.
+        if self.protocol.state is State.OPEN:
+            self._close()
 
-    def shutdown(self) -> None:
-        if not self.transport.is_closing():
-            super().shutdown()
+    async def _receive(self) -> Message:
+        while not self.messages:
+            if self.transport.is_closing():
+                return {"type": "websocket.disconnect"}
+            self.changed.clear()
+            await self.changed.wait()
+        message = self.messages.popleft()
+        self.queued -= len(message) + MESSAGE_BYTES
+        self._charge()
+        self.holder.message_done()
+        return {"type": "websocket.receive", "bytes": message}
+
+    async def _send(self, message: Message) -> None:
+        await self.writable.wait()
+        if self.transport.is_closing():
+            raise DisconnectedError
+        match message["type"]:
+            case "websocket.accept":
+                self.accepted = True
+                self.transport.write(self.response.serialize())
+                self.transport.resume_reading()
+            case "websocket.send":
+                self.protocol.send_text(message["text"].encode())
+            case "websocket.close":
+                self.protocol.send_close(message["code"])
+            case "websocket.http.response.start":
+                self.response = self.protocol.reject(message["status"], "")
+                for name, value in message["headers"]:
+                    if name.decode() in self.response.headers:
+                        del self.response.headers[name.decode()]
+                    self.response.headers[name.decode()] = value.decode("latin-1")
+            case "websocket.http.response.body":
+                self.transport.write(self.response.serialize() + message["body"])
+        self._flush()
