@@ -57,9 +57,9 @@ def test_announcing_the_next_routing_id_ends_no_process(fresh: Node) -> None:
     assert fresh.process_ids() == before
 
 
-def test_a_req_socket_is_told_to_use_a_dealer(fresh: Node) -> None:
+def test_a_req_socket_is_explained_in_the_log(fresh: Node) -> None:
     with zmq.Context() as context, context.socket(zmq.REQ) as sock:
-        sock.rcvtimeo, sock.linger = 60_000, 0
+        sock.linger = 0
         sock.connect(fresh.endpoint)
         sock.send(b"hello")
-        assert "use a DEALER socket" in native.decode_error(sock.recv())[1]
+        fresh.wait_line("must use a DEALER socket, not REQ")

@@ -31,19 +31,18 @@ def new_socket() -> Iterator[NewSocket]:
     context.destroy()
 
 
-@pytest.mark.parametrize(("socket_type", "frames", "explanation"), [
-    (zmq.REQ, [HELLO], "use a DEALER socket, not REQ"),
-    (zmq.DEALER, [b"", HELLO], "must be exactly one frame"),
-    (zmq.DEALER, [HELLO[:32], HELLO[32:]], "must be exactly one frame"),
-    (zmq.DEALER, [HELLO[32:]], "must start with the 32-byte header"),
-    (zmq.DEALER, [native.encode_message(Opcode.PING)], "the first message must be HELLO"),
-    (zmq.DEALER, [HELLO[:32]], "this node speaks version 1"),
-    (zmq.DEALER, [HELLO[:32] + b'{"version_min": 1}'], "must be a kvnodepb.Hello"),
+@pytest.mark.parametrize(("frames", "explanation"), [
+    ([b"", HELLO], "use a DEALER socket, not REQ"),
+    ([HELLO[:32], HELLO[32:]], "must be exactly one frame"),
+    ([HELLO[32:]], "must start with the 32-byte header"),
+    ([native.encode_message(Opcode.PING)], "the first message must be HELLO"),
+    ([HELLO[:32]], "this node speaks version 1"),
+    ([HELLO[:32] + b'{"version_min": 1}'], "must be a kvnodepb.Hello"),
 ])
 def test_explanation(
-    node: Node, new_socket: NewSocket, socket_type: int, frames: list[bytes], explanation: str
+    node: Node, new_socket: NewSocket, frames: list[bytes], explanation: str
 ) -> None:
-    with new_socket(socket_type) as socket:
+    with new_socket(zmq.DEALER) as socket:
         socket.connect(node.endpoint)
         socket.send_multipart(frames)
         code, text = native.decode_error(socket.recv_multipart()[-1])

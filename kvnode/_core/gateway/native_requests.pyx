@@ -14,8 +14,8 @@ from libc.stdint cimport INT64_MAX, int64_t, uint8_t, uint32_t, uint64_t
 from kvnode._core.bytes.buf cimport kv_buf, kv_buf_free, kv_buf_init, kv_load_u32, kv_put_bytes
 from kvnode._core.codec.native cimport (
     HEADER_BYTES, ITEM_BYTES, OP_CANCEL, OP_GOODBYE, OP_HELLO, OP_PING, OP_PONG, OP_REQUESTS,
-    PIECE_BYTES, PING_BYTES, OP_ERROR, OP_TAKEN, OP_UNKNOWN, OP_PIECE, OP_RECEIVING, Header, Item,
-    read_header, write_header,
+    PIECE_BYTES, PING_BYTES, OP_TAKEN, OP_UNKNOWN, OP_PIECE, OP_RECEIVING, Header, Item,
+    read_header,
 )
 from kvnode._core.gateway.native_connections cimport Conn, NativeConnections, event_cost
 from kvnode._core.gateway.native_sockets cimport NativeSocket
@@ -34,13 +34,6 @@ cdef enum:
     SPARED_BYTES = 65536       # this much of a long message is collected even without free memory
     COSTLY_BYTES = 262144      # open requests of this size are too costly to resend on a guess
     CHEAP_BYTES = 1024         # a client with less may resend it, whatever the others have open
-
-
-cdef bytes error_for_req():
-    cdef uint8_t header[HEADER_BYTES]
-    write_header(header, OP_ERROR, 0)
-    return (header[:HEADER_BYTES] + int(CODE_MALFORMED).to_bytes(4, "little") + b"a message must "
-            b"be exactly one frame: use a DEALER socket, not REQ, and send no empty frame first")
 
 
 cdef class NativeRequests:
@@ -141,16 +134,17 @@ cdef class NativeRequests:
         """Handles a message whose frames have `size` bytes together."""
         cdef NativeConnections t = self.conns
         cdef NativeSocket socket = t.socket_of[c.number]
-        cdef bint opening = socket.delivered == 0
         c.seen_us = t.now_us
         socket.on_message(size)
         if socket.ended:
             t.drop(c)
         elif not t.z.more(first):
             self.on_message(c, <const uint8_t *> t.z.data(first), t.z.size(first))
-        elif opening and t.z.size(first) == 0 and not t.sockets.encrypted:
-            socket.req_answer = error_for_req()
-            t.drop(c)
+        elif t.z.size(first) == 0:
+            # A REQ socket discards the ERROR, because the ROUTER can't send an empty frame first.
+            connection_errors.log.warning("a native client must use a DEALER socket, not REQ")
+            t.fail(c, CODE_MALFORMED, b"a message must be exactly one frame: use a DEALER socket, "
+                   b"not REQ, and send no empty frame first")
         else:
             t.fail(c, CODE_MALFORMED, b"a message must be exactly one frame")
         return 0

@@ -14,14 +14,11 @@ cdef class NativeSocket:
     cdef int64_t read          # bytes that libzmq had read at the last `recount`
     cdef int64_t delivered     # bytes of the messages that it has delivered
     cdef int faults            # messages that were answered with ERROR
-    cdef bytes req_answer      # set while its only message seems to come from a REQ socket
-    cdef int answered_req      # bytes that `answer_req` has written past libzmq
     cdef bint ended
 
     cdef int on_message(self, int64_t size) except -1
     cdef int recount(self) except -1
     cpdef int end(self) except -1
-    cdef int answer_req(self) except -1
 
 
 cdef class NativeSockets:

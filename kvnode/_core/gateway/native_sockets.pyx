@@ -56,12 +56,9 @@ cdef extern from *:
     int64_t kv_tcp_read(int fd) noexcept nogil
     int64_t kv_tcp_written(int fd) noexcept nogil
     void kv_tcp_reset(int fd) noexcept nogil
-    ssize_t send(int fd, const char *p, size_t n, int flags) noexcept nogil
-    int MSG_NOSIGNAL
 
 cdef enum:
     HANDSHAKE_FACTOR = 16      # libzmq keeps a handshake's properties in two maps
-    REQ_MS = 500               # by then a DEALER that got the descriptor has spoken (invariant 3)
     PLAIN_HANDSHAKE_BYTES = 128                  # libzmq writes 107, and a message has at least 34
     CURVE_HANDSHAKE_BYTES = 320                  # 307, and at least 67
     UNDELIVERED_MAX = 2 * CREDIT_BYTES           # the credit leaves out the headers
@@ -78,7 +75,6 @@ cdef class NativeSocket:
 
     cdef int on_message(self, int64_t size) except -1:
         """Counts a delivered message, which had at least `size` bytes on the wire."""
-        self.req_answer = None
         if self.delivered == 0:
             self.recount()
             self.holder.add(HANDSHAKE_FACTOR * self.read)
@@ -98,7 +94,7 @@ cdef class NativeSocket:
         cdef int64_t held = self.read - self.delivered
         self.holder.set_buffered(held)
         silent = self.table.silent
-        if self.delivered and self in silent and kv_tcp_written(self.fd) - self.answered_req > (
+        if self.delivered and self in silent and kv_tcp_written(self.fd) > (
                 CURVE_HANDSHAKE_BYTES if self.table.encrypted else PLAIN_HANDSHAKE_BYTES):
             silent.remove(self)
         if held > UNDELIVERED_MAX or self.read > PIECE_BYTES and self in silent:
@@ -114,19 +110,6 @@ cdef class NativeSocket:
         if self.fd >= 0 and not self.ended:
             kv_tcp_reset(self.fd)
         self.ended = True
-        return 0
-
-    cdef int answer_req(self) except -1:
-        """Sends `req_answer`, unencrypted, to a REQ socket, which wants an empty frame first.
-
-        The ROUTER sends only single frames (net/router), so this writes the two frames itself.
-        """
-        frames = bytes((1, 0, 0, len(self.req_answer))) + self.req_answer
-        self.req_answer = None
-        self.table.poll()
-        if self.fd >= 0:
-            send(self.fd, frames, len(frames), MSG_NOSIGNAL)
-            self.answered_req += len(frames)
         return 0
 
 
@@ -193,8 +176,6 @@ cdef class NativeSockets:
             if not self.emptied or s not in self.silent:
                 continue
             age_ms = (meter_now_ns() - s.accepted_ns) // 1000000
-            if s.req_answer and age_ms > REQ_MS:
-                s.answer_req()
             # A HELLO that waits has its own timeout, which ends with an ERROR.
             if age_ms > (3 * HELLO_MS if s.delivered else HELLO_MS):
                 s.end()
