@@ -6,7 +6,8 @@ next, and the next connection ends the process in an assertion.
 
 With ZMQ_ROUTER_RAW, a ROUTER numbers all connections itself. A listener keeps the options that the
 socket had when it was bound. So if the option is set after binding, the listeners still speak ZMTP,
-and the ids that peers announce are ignored. tests/net/test_router.py checks this.
+and the ids that peers announce are ignored. libzmq does not promise this, so a node calls
+`check_libzmq` before it starts.
 
 Invariants:
   1. A routing id is a zero byte and a big-endian u32 that counts the connections.
@@ -15,10 +16,15 @@ Invariants:
 
 from __future__ import annotations
 
+import os
 from collections.abc import Iterator
 from contextlib import contextmanager
 
 import zmq
+
+from kvnode.base.errors import ConfigError
+
+CHECK_MS = 60_000
 
 
 @contextmanager
@@ -30,3 +36,44 @@ def binding(router: zmq.Socket[bytes]) -> Iterator[None]:
     router.setsockopt(zmq.ZAP_DOMAIN, b"kvnode")
     yield
     router.setsockopt(zmq.ROUTER_RAW, 1)
+
+
+def check_libzmq() -> None:
+    """Checks the invariants on two connections, which takes about 2 ms and leaves no thread.
+
+    Errors: ConfigError.
+    """
+    with zmq.Context() as context:
+        context.linger = 0
+        context.rcvtimeo = context.sndtimeo = CHECK_MS
+        try:
+            problem = _find_problem(context)
+        except zmq.ZMQError as error:
+            problem = f"a ROUTER failed with \"{error}\""
+    if problem:
+        raise ConfigError(
+            f"libzmq {zmq.zmq_version()} can't keep clients' logins apart: {problem}. Install a "
+            "pyzmq that has libzmq 4.3.5, such as pyzmq 27 from PyPI")
+
+
+def _find_problem(context: zmq.Context[zmq.Socket[bytes]]) -> str:
+    address = f"ipc://@kvnode-check-{os.urandom(8).hex()}"
+    with context.socket(zmq.ROUTER) as router:
+        with binding(router):
+            router.bind(address)
+        previous = b""
+        for _ in range(2):
+            with context.socket(zmq.DEALER) as peer:
+                peer.routing_id = previous or b"chosen"     # the second tries to take over
+                peer.connect(address)
+                peer.send(b"request")
+                route, *frames = router.recv_multipart()
+                if frames != [b"request"]:
+                    return "a ROUTER did not deliver a message as it was sent"
+                if route == peer.routing_id or len(route) != 5 or route[0]:
+                    return "a ROUTER let a peer choose its routing id"
+                router.send_multipart([route, b"reply"])
+                if peer.recv_multipart() != [b"reply"]:
+                    return "a ROUTER did not send a reply as it was given"
+                previous = route
+    return ""

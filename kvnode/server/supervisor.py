@@ -57,6 +57,7 @@ from kvnode.net.link import private_folder
 from kvnode.net.listening import open_sockets, real_url, remedy
 from kvnode.net.peer_endpoints import open_requests
 from kvnode.net.peer_frames import incarnation_after
+from kvnode.net.router import check_libzmq
 from kvnode.server import copier
 from kvnode.server.banner import announce
 from kvnode.server.data_directory import lock_log, open_data_dir, refuse_etcd_dir
@@ -193,7 +194,7 @@ class Supervisor:
         refuse_other_format(self.layout.state)
         check_certificates(config)
         if config.auto_join:
-            from kvnode.server.auto_join import open_member  # Loads libzmq and OpenSSL.
+            from kvnode.server.auto_join import open_member  # Loads OpenSSL.
 
             self.identity = open_member(config, self.layout)
         else:
@@ -544,6 +545,7 @@ def run(config: Config, warnings: Sequence[str] = ()) -> int:
     failpoint.arm("supervisor")
     _set_title(config)
     try:
+        check_libzmq()
         node = Supervisor(config)
     except RemovedError as error:       # Invariant 2 applies, as in `on_death`.
         log.error(str(error))
