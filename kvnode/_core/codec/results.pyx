@@ -8,8 +8,7 @@ becomes None if its type is optional, and an empty message otherwise. Packed fie
 supported, because no response has any.
 """
 
-from cpython.object cimport PyObject, PyTypeObject
-from cpython.ref cimport Py_INCREF, Py_XDECREF
+from cpython.object cimport Py_TYPE, PyObject, PyTypeObject
 from cpython.unicode cimport PyUnicode_DecodeUTF8
 from libc.stdint cimport int64_t, uint32_t, uint64_t
 
@@ -19,17 +18,11 @@ from kvnode._core.bytes.slices cimport bytes_of, slice_of
 
 from kvnode.base.errors import DecodeError
 
-cdef extern from *:
-    """
-    #include <structmember.h>
-    /* Returns the offset of a slot within its object, or -1 if the descriptor is not a slot. */
-    static inline Py_ssize_t slot_offset(PyObject *descriptor) {
-      if (!Py_IS_TYPE(descriptor, &PyMemberDescr_Type)) return -1;
-      return ((PyMemberDescrObject *) descriptor)->d_member->offset;
-    }
-    """
-    Py_ssize_t slot_offset(object descriptor)
+cdef extern from "Python.h":
     object PyType_GenericAlloc(PyTypeObject *cls, Py_ssize_t items)
+    ctypedef int (*descrsetfunc)(PyObject *descriptor, object target, object value) except -1
+    void *PyType_GetSlot(PyTypeObject *cls, int slot) except? NULL
+    int Py_tp_descr_set
 
 cdef enum:
     FIELDS_MAX = 16
@@ -54,18 +47,8 @@ cdef struct Field:
     int kind
     bint many
     bint optional
-    Py_ssize_t offset
-
-
-cdef inline PyObject **slot_at(object result, Py_ssize_t offset) noexcept:
-    return <PyObject **> (<char *> <PyObject *> result + offset)
-
-
-cdef inline void put(PyObject **slot, object value) noexcept:
-    cdef PyObject *old = slot[0]
-    Py_INCREF(value)
-    slot[0] = <PyObject *> value
-    Py_XDECREF(old)
+    PyObject *descriptor        # of the attribute; `Shape.descriptors` owns it
+    descrsetfunc set            # its `__set__`: with `setattr`, decoding takes 1.5 times as long
 
 
 cdef class Shape:
@@ -74,23 +57,25 @@ cdef class Shape:
     cdef object cls
     cdef Field[FIELDS_MAX] fields
     cdef int count
-    cdef list names
+    cdef list descriptors
     cdef list details           # CHOICE: tuple of names; MESSAGE: Shape; ONE_OF: tuple of Shapes
 
     def __init__(self, cls not None):
         self.cls = cls
-        self.names = []
+        self.descriptors = []
         self.details = []
 
     def add(self, str name not None, uint32_t number, int kind, detail=None, bint many=False,
             bint optional=False) -> None:
         """Adds a field. CHOICE, MESSAGE and ONE_OF need a `detail`."""
         assert self.count < FIELDS_MAX
+        descriptor = getattr(self.cls, name)
+        cdef void *setter = PyType_GetSlot(Py_TYPE(descriptor), Py_tp_descr_set)
+        assert setter != NULL and descriptor.__objclass__       # it is one of the `__slots__`
         self.fields[self.count] = Field(
             number << 3 | (0 if kind <= BOOL or kind == CHOICE else 2), kind, many, optional,
-            slot_offset(getattr(self.cls, name)))
-        assert self.fields[self.count].offset > 0
-        self.names.append(name)
+            <PyObject *> descriptor, <descrsetfunc> setter)
+        self.descriptors.append(descriptor)
         self.details.append(detail)
         self.count += 1
 
@@ -100,11 +85,13 @@ cdef class Shape:
 
     cdef object read(self, kv_slice s, int depth):
         cdef Fields f = fields_of(s.p, s.n)
-        cdef PyObject **slot
+        cdef PyObject *seen[FIELDS_MAX]         # the values so far, which `result` owns
         cdef int i, at = 0
         if depth > DEPTH_MAX:
             raise DecodeError("the response is nested too deeply")
         result = PyType_GenericAlloc(<PyTypeObject *> self.cls, 0)
+        for i in range(self.count):
+            seen[i] = NULL
         while next_field(&f):
             # Fields usually arrive in order, so the search starts at the previous match.
             for _ in range(self.count):
@@ -114,19 +101,18 @@ cdef class Shape:
             else:
                 continue
             value = self.content(at, f.data, depth) if f.tag & 7 else self.number(at, f.value)
-            slot = slot_at(result, self.fields[at].offset)
-            if not self.fields[at].many:
-                put(slot, value)
-            elif slot[0] == NULL:
-                put(slot, [value])
-            else:
-                (<list> slot[0]).append(value)
+            if self.fields[at].many:
+                if seen[at] != NULL:
+                    (<list> seen[at]).append(value)
+                    continue
+                value = [value]
+            self.fields[at].set(self.fields[at].descriptor, result, value)
+            seen[at] = <PyObject *> value
         if f.r.bad:
             raise DecodeError(f"not a {self.cls.__name__}")
         for i in range(self.count):
-            slot = slot_at(result, self.fields[i].offset)
-            if slot[0] == NULL:
-                put(slot, self.zero(i, depth))
+            if seen[i] == NULL:
+                self.fields[i].set(self.fields[i].descriptor, result, self.zero(i, depth))
         return result
 
     cdef object number(self, int at, uint64_t value):
@@ -151,7 +137,7 @@ cdef class Shape:
         shapes = <tuple> self.details[at]
         cdef Fields f = fields_of(s.p, s.n)
         if not next_field(&f) or not 1 <= delimited_number(&f) <= <uint32_t> len(shapes):
-            raise DecodeError(f"{self.names[at]}: unknown content")
+            raise DecodeError(f"{self.descriptors[at].__name__}: unknown content")
         return (<Shape> shapes[delimited_number(&f) - 1]).read(f.data, depth + 1)
 
     cdef object zero(self, int at, int depth):
