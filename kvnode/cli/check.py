@@ -178,7 +178,7 @@ def _memory_bytes(args: Args, endpoint: str) -> float:
     from urllib.request import urlopen
 
     (url,) = urls(args, endpoint)
-    context = credentials(args).context() if url.startswith("https:") else None
+    context = credentials(args).context("http/1.1") if url.startswith("https:") else None
     with urlopen(f"{url}/metrics", timeout=_CLEANUP_SECONDS, context=context) as response:
         for line in response.read().decode().splitlines():
             if line.startswith("process_resident_memory_bytes "):

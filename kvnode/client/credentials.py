@@ -60,8 +60,8 @@ class Credentials(NamedTuple):
                               "characters as curve_server_key (--curve-server-key)")
         return secret, self.curve_server_key
 
-    def context(self) -> SSLContext:
-        """Creates the TLS context for https:// endpoints. Errors: CallerError."""
+    def context(self, protocol: str = "h2") -> SSLContext:
+        """Creates the TLS context for https://, which offers `protocol`. Errors: CallerError."""
         import ssl
 
         try:
@@ -77,7 +77,7 @@ class Credentials(NamedTuple):
         if self.insecure:
             context.check_hostname = False
             context.verify_mode = ssl.CERT_NONE
-        context.set_alpn_protocols(["h2"])
+        context.set_alpn_protocols([protocol])
         return context
 
 

@@ -77,7 +77,7 @@ class GrpcChannel(asyncio.BufferedProtocol):
             while not self._calls.got_settings and not self.close_reason:
                 await wait_next(self._answered)
         except OSError as error:
-            self._fail(_describe(error))
+            self._fail(describe_failure(error))
         except BaseException:
             self.close()
             raise
@@ -192,7 +192,7 @@ class GrpcChannel(asyncio.BufferedProtocol):
     def connection_lost(self, error: Exception | None) -> None:
         if self._transport is not None:
             self._writable, self._transport = False, None
-            self._fail(_describe(error))
+            self._fail(describe_failure(error))
 
     def get_buffer(self, size_hint: int) -> memoryview:
         return self._buffer
@@ -236,7 +236,7 @@ class GrpcChannel(asyncio.BufferedProtocol):
         self._flush()
 
 
-def _describe(error: Exception | None) -> str:
+def describe_failure(error: Exception | None) -> str:
     """Says why a connection failed. asyncio's own text leaves out the system's reason."""
     if isinstance(error, SSLCertVerificationError) and error.verify_code in EXPLANATIONS:
         return (f"{error.strerror}; if the CA file is right, fix the server's certificate: "

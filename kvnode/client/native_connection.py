@@ -165,12 +165,17 @@ def _new_dealer(curve_keys: tuple[str, str] | None) -> zmq.Socket[bytes]:
     socket.setsockopt(zmq.RCVHWM, 0)
     socket.setsockopt(zmq.RECONNECT_IVL, _NEVER_MS)
     socket.setsockopt(zmq.IPV6, 1)
+    use_curve(socket, curve_keys)
+    return socket
+
+
+def use_curve(socket: zmq.Socket[bytes], curve_keys: tuple[str, str] | None) -> None:
+    """Encrypts a socket's connections, if `Credentials.curve_keys` has returned keys."""
     if curve_keys is not None:
         secret, server = (key.encode() for key in curve_keys)
         socket.setsockopt(zmq.CURVE_SECRETKEY, secret)
         socket.setsockopt(zmq.CURVE_PUBLICKEY, zmq.curve_public(secret))
         socket.setsockopt(zmq.CURVE_SERVERKEY, server)
-    return socket
 
 
 def _destroy(socket: zmq.Socket[bytes], linger_ms: int) -> None:

@@ -60,8 +60,7 @@ def maybe_fetch_metrics(url: str, credentials: Credentials, timeout: float) -> M
     parts = urlsplit(url)
     try:
         if parts.scheme == "https":
-            context = credentials.context()
-            context.set_alpn_protocols(["http/1.1"])
+            context = credentials.context("http/1.1")
             connection: HTTPConnection = HTTPSConnection(
                 parts.netloc, timeout=timeout, context=context)
         else:

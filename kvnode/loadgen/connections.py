@@ -1,5 +1,7 @@
 """The connections of the send loop: TCP or TLS for gRPC, and a DEALER for the native protocol.
 
+Certificates, keys and the texts of errors are the client's (client/credentials).
+
 No method waits for the server. A connection that fails ends its calls with an error, and moves to
 the target's next endpoint. Only the loop's thread uses it.
 """
@@ -20,9 +22,10 @@ import zmq
 from kvnode._core.client.grpc_calls import GrpcCalls
 from kvnode._core.loadgen.native_calls import NativeCalls
 from kvnode._core.loadgen.send_loop import Link
-from kvnode.base.curve_keys import read_key
 from kvnode.base.errors import CallerError, DecodeError
 from kvnode.base.protocol import VERSION, Opcode
+from kvnode.client.grpc_channel import describe_failure
+from kvnode.client.native_connection import use_curve
 from kvnode.loadgen.target import Target
 from kvnode.net import native
 
@@ -101,7 +104,7 @@ class Connection(Link):
 
     def drop(self, reason: str | Exception) -> None:
         """Closes the connection, and ends its calls with `reason`."""
-        text = getattr(reason, "strerror", None) or str(reason)
+        text = reason if isinstance(reason, str) else describe_failure(reason)
         self.error = f"{self.endpoint.url}: {text}"
         if self._greeted:
             self.lost.add(self.endpoint.url)
@@ -208,10 +211,7 @@ class NativeConnection(Connection):
         dealer.linger = dealer.sndhwm = 0       # the credit bounds the queue
         dealer.reconnect_ivl = -1
         dealer.ipv6 = ":" in self.endpoint.host or bool(self._lap % 2)
-        if (keys := self._target.credentials).curve_key:
-            dealer.curve_secretkey = secret = read_key(keys.curve_key).encode()
-            dealer.curve_publickey = zmq.curve_public(secret)
-            dealer.curve_serverkey = keys.curve_server_key.encode()
+        use_curve(dealer, self._target.credentials.curve_keys())
         self._monitor = dealer.get_monitor_socket(
             zmq.EVENT_DISCONNECTED | zmq.EVENT_CLOSED, f"inproc://{os.urandom(8).hex()}")
         self.fd = dealer.fileno()

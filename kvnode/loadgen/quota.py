@@ -73,9 +73,7 @@ class Quota:
             return status.db_size_in_use, QUOTA_BYTES_DEFAULT
 
     def _sizes_in_metrics(self, url: str, timeout: float) -> tuple[float, float]:
-        context = self._target.credentials.context() if url.startswith("https:") else None
-        if context:
-            context.set_alpn_protocols(["http/1.1"])
+        context = self._target.credentials.context("http/1.1") if url.startswith("https:") else None
         opener = build_opener(ProxyHandler({}), HTTPSHandler(context=context))
         with opener.open(f"{url.rstrip('/')}/metrics", timeout=timeout) as response:
             text = response.read().decode()

@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
+import select
 import shutil
 import socket
 import ssl
 import subprocess
 from collections.abc import Callable, Iterator
-from contextlib import suppress
+from contextlib import closing, suppress
 from functools import partial
 from pathlib import Path
 
@@ -19,6 +20,8 @@ from OpenSSL import SSL
 from kvnode.base.errors import ConfigError, UnavailableError
 from kvnode.client.client import Client
 from kvnode.client.credentials import Credentials
+from kvnode.loadgen.connections import connections
+from kvnode.loadgen.target import Target
 from kvnode.net.certificates import Certificates, PeerCertificates, check
 from kvnode.net.tls import CertificateError, Handshake, TlsError, new_context
 from kvnode.server.supervisor import check_certificates
@@ -315,6 +318,30 @@ def test_the_client(chains: Chains, server: Etcd, tmp_path: Path) -> None:
         assert (etcdctl(1 if name in chains.bad else 20).returncode != 0) == (name in chains.bad)
         with pytest.raises(UnavailableError):
             reach(server, chains, 0.5)
+
+
+@pytest.mark.slow(seconds=20)
+@pytest.mark.parametrize("server", [Etcd], indirect=True)
+def test_the_load_generator(chains: Chains, server: Etcd, tmp_path: Path) -> None:
+    """Its connections accept the client's chains, and explain a refusal in the client's words."""
+    target = Target("", [f"https://localhost:{server.port}"], credentials=Credentials(
+        str(chains.trusted), str(chains.plain.cert), str(chains.plain.key)))
+
+    def problem(own: Certificate) -> str:
+        present(own, tmp_path)
+        (link,) = connections(target, 1)
+        with closing(link):
+            while not link.ready and "certificate" not in link.error:
+                if link.fd < 0:
+                    link.check()
+                select.select([link.fd], [link.fd] * link.wants_write, [], 20)
+                link.receive()
+                link.flush()
+            return "" if link.ready else link.error
+
+    assert accepted(chains, lambda own: not problem(own)) == set(chains.good)
+    assert "not valid for 'localhost'" in problem(chains.elsewhere)
+    assert "reissue it with keyUsage" in problem(chains.only_go["for any use"])
 
 
 @pytest.mark.slow(seconds=20)
