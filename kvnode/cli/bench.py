@@ -1,7 +1,7 @@
 """The `bench` commands, which generate load and compare clusters.
 
-Exit status: 0 done; 1 an objective was missed, a response was wrong, or the run failed;
-5 interrupted; 128 wrong flags or a bad workload.
+Exit status: 0 done; 1 an objective was missed, a response was wrong, most requests failed, or the
+run failed; 5 interrupted; 128 wrong flags or a bad workload.
 
 Shell completion imports this module, so the functions import kvnode.loadgen only when they run.
 """
@@ -74,7 +74,8 @@ _LOAD = (
          metavar="NAME=URLS", repeats=True),
     number("rounds", f"Turns of each target  [1; {ROUNDS_TO_COMPARE} in a comparison]", None, 1),
     *_OUTPUT,
-    switch("verify", "Check the values that are read, and the watch events"),
+    switch("verify", "Check each response and event, and read the keys back at the end"),
+    switch("keep", "Leave the keys in the store, and use those that an earlier --keep has left"),
     switch("compact", "Allow compactions, which discard the history of the whole store"),
     Flag("prefix", "The run's own prefix starts with this  [/kvnode-bench/]"),
     *_FIELDS.values(),
@@ -97,7 +98,7 @@ def run_command(args: Args) -> int:
 
     A WORKLOAD is a YAML file, or put, range, txn, list, watch, lease, bulk, ycsb-a to ycsb-f or
     kubernetes. Flags override its settings. The run writes only under a prefix of its own, removes
-    it afterwards, and stops before 80% of the quota.
+    it afterwards, and stops before it and other runs together reach 80% of the quota.
     """
     from kvnode.loadgen.objectives import parse_objectives
     from kvnode.loadgen.results import Case
@@ -242,12 +243,13 @@ def _measure(
 
     run = Run(targets={}, cases=[], objectives=args.slo, verified=args.verify)
     status = EXIT_ERROR
+    view = LiveView()
+    sandboxes = [Sandbox(target, view, parent=args.prefix or PARENT_PREFIX, verify=args.verify,
+                         compact=args.compact, keep=args.keep) for target in targets]
     try:
-        with ExitStack() as handlers, LiveView() as view, ExitStack() as stack:
-            sandboxes = [
-                stack.enter_context(Sandbox(target, view, parent=args.prefix or PARENT_PREFIX,
-                                            verify=args.verify, compact=args.compact))
-                for target in targets]
+        with ExitStack() as handlers, view, ExitStack() as stack:
+            for sandbox in sandboxes:
+                stack.enter_context(sandbox)
             run.targets = {sandbox.target.name: sandbox.about for sandbox in sandboxes}
             # From here on a signal only ends the load, so that it can't interrupt the clean-up.
             for kind in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
@@ -255,10 +257,14 @@ def _measure(
                     before = signal.signal(kind, lambda *_: setattr(view, "stopped", True))
                     handlers.callback(signal.signal, kind, before)
             measure(sandboxes, run)
-            view.say("removing the keys")
+            view.say("finishing" if args.keep else "removing the keys")
     finally:
+        run.leftovers = [sandbox.leftover for sandbox in sandboxes if sandbox.leftover]
         if run.capacities or any(case.turns for case in run.cases):
             status = _present(args, run)
+        else:
+            for text in run.leftovers:
+                report(text)
     if view.stopped:
         raise KeyboardInterrupt
     return status

@@ -12,6 +12,7 @@ reached. It uses the same loop as `kvnode bench`, so one user for each worker is
 from __future__ import annotations
 
 import logging
+from collections import defaultdict
 from typing import Any, ClassVar
 
 import gevent
@@ -22,6 +23,7 @@ from locust.env import Environment
 from locust.exception import StopUser
 from locust.runners import MasterRunner, WorkerRunner
 
+from kvnode._core.loadgen.tally import UNANSWERED
 from kvnode.base.errors import KvnodeError
 from kvnode.loadgen.recorder import Errors, Recorder
 from kvnode.loadgen.sandbox import PARENT_PREFIX, Sandbox
@@ -52,13 +54,21 @@ class _Reporter(Observer):
     def on_samples(self, recorder: Recorder, samples: np.ndarray, errors: Errors) -> None:
         if self._preloading:
             return
+        waits = defaultdict[int, list[float]](list)
         for index, (_, latency_ns, number, keys) in enumerate(samples.tolist()):
-            self.fire(recorder.names[number], latency_ns / 1e6 if latency_ns >= 0 else None, keys)
+            if keys < 0:
+                waits[number] += [latency_ns / 1e6] * -keys
+            else:
+                self.fire(
+                    recorder.names[number], latency_ns / 1e6 if latency_ns >= 0 else None, keys)
             if not index % SAMPLES_PER_YIELD:
                 gevent.sleep()      # lets the worker send its heartbeats
         for (number, text), count in errors.items():
-            for _ in range(count):
-                self.fire(recorder.names[number], error=text)
+            for index in range(count):
+                ms = waits[number].pop() if text.startswith(UNANSWERED) and waits[number] else None
+                self.fire(recorder.names[number], ms, error=text)
+                if not index % SAMPLES_PER_YIELD:
+                    gevent.sleep()
 
     def fire(self, name: str, ms: float | None = None, keys: int = 0, error: str = "") -> None:
         self._event.fire(request_type="etcd", name=name, response_time=ms, response_length=keys,
@@ -106,8 +116,11 @@ class WorkloadUser(User):
                 workload.seed += runner.worker_index
             with Sandbox(self.target(), self._reporter, parent=self.prefix, verify=self.verify,
                          compact=self.compact) as sandbox:
-                for note in sandbox.run(workload).notes:
-                    log.info(note)
+                turn = sandbox.run(workload)
+            for text in (*turn.notes, sandbox.leftover):
+                log.info(text)
+            for text in turn.findings:
+                self._reporter.fire("verify", error=text)
         except KvnodeError as error:
             log.error(error)
             self._reporter.fire("setup", error=str(error))

@@ -17,6 +17,9 @@ from kvnode.loadgen.workload import Operation, Workload
 PLAN_REQUESTS = 2048
 """The loop pauses to draw the next plan, so a plan is short."""
 ZIPF_EXPONENT = 0.99    # as in YCSB
+ZIPF_RANKS = 10**10
+ZIPF_SUM = 26.46902820178302
+"""The sum of `rank ** -ZIPF_EXPONENT` over all ranks."""
 NEVER_NS = 1e18
 
 Draw = Callable[[int], np.ndarray]
@@ -64,8 +67,24 @@ def _key_draw(operation: Operation, key_count: int, rng: np.random.Generator) ->
     if operation.distribution == "sequential":
         numbers = itertools.count()
         return lambda n: np.fromiter(numbers, np.int64, n) % groups
-    if operation.distribution in ("zipfian", "latest"):
+    if operation.distribution == "zipfian":
+        # Like YCSB, fold a fixed number of ranks onto the keys. So the share of the hottest keys
+        # does not depend on the number of keys.
+        return lambda n: _zipf_ranks(rng.random(n)) % groups
+    if operation.distribution == "latest":
         # numpy's own Zipf distribution is unbounded, and needs an exponent above 1.
         cumulative = np.cumsum(np.arange(1, groups + 1) ** -ZIPF_EXPONENT)
         return lambda n: np.searchsorted(cumulative, rng.random(n) * cumulative[-1])
     return lambda n: rng.integers(groups, size=n)
+
+
+def _zipf_ranks(uniform: np.ndarray) -> np.ndarray:
+    """Maps numbers in [0, 1) to ranks from 0, by the approximation that YCSB uses.
+
+    Source: Gray et al., Quickly generating billion-record synthetic databases, SIGMOD 1994.
+    """
+    power = 1 - ZIPF_EXPONENT
+    first, two = 1 / ZIPF_SUM, (1 + 2**-ZIPF_EXPONENT) / ZIPF_SUM
+    slope = (1 - (2 / ZIPF_RANKS) ** power) / (1 - two)
+    ranks = (ZIPF_RANKS * (1 - slope * (1 - uniform)) ** (1 / power)).astype(np.int64)
+    return np.where(uniform < two, uniform >= first, ranks)

@@ -1,17 +1,32 @@
-"""Finds how much a load may write before any member reaches 80% of its quota.
+"""Finds how much a load may write, so that all runs together stay below 80% of each member's quota.
 
 Only the bytes in use count. Both servers reuse free pages before their files grow.
+
+A run tells the others what it may still write by a *claim*: a lease without keys, whose ID holds
+the amount. A lease needs no permission for a common prefix, makes no revision, and expires after
+kill -9. The ID has CLAIM_TAG, 16 random bits, and 16 bits for 1024 times the amount's log2.
+
+Invariants:
+  1. A run's claim covers its writes that the sizes may not show yet, and the deletes of its keys.
+  2. A run claims more before it reads the other claims, and reads the sizes after those. So of two
+     runs that claim at once, at least one sees the other.
 """
 
 from __future__ import annotations
 
+import random
 import re
 import time
+from contextlib import suppress
 from http.client import HTTPException
+from math import ceil, log2
+from typing import NamedTuple
 from urllib.request import HTTPSHandler, ProxyHandler, build_opener
 
+from kvnode.base.codes import Code
 from kvnode.base.errors import CallerError, KvnodeError, RequestError, UnavailableError
 from kvnode.base.limits import QUOTA_BYTES_DEFAULT
+from kvnode.client.client import Client
 from kvnode.loadgen.target import Target
 
 QUOTA_PART = 0.8
@@ -21,41 +36,145 @@ COMMIT_SECONDS = 0.15
 """A write shows in a member's size only after its next commit. etcd commits every 0.1 s."""
 UNLIMITED_BYTES = 1 << 60
 STATUS_SECONDS = 1.0
+CLAIM_TAG = 0x6B766265
+CLAIM_SECONDS = 60
+"""A load replaces its claim every few seconds."""
+RESTING_CLAIM_SECONDS = 3600
+"""Between loads, a claim is small and is not replaced."""
+CLAIM_ATTEMPTS = 10
+UNSEEN_RUNS = 50
+"""A user who may not list leases leaves room for this many other runs."""
 
 
 class QuotaError(CallerError):
     """The keys of a workload do not fit into the store."""
 
 
-class Quota:
-    """Asks each endpoint of a target for its size."""
+class Size(NamedTuple):
+    """A member's bytes in use, and its quota, which is 0 or less if it has none."""
 
-    def __init__(self, target: Target) -> None:
+    used: float
+    quota: float
+
+    @property
+    def room(self) -> int:
+        """The bytes that may be written to it."""
+        if self.quota <= 0:
+            return UNLIMITED_BYTES
+        return int((self.quota * QUOTA_PART - self.used) / PAGE_WASTE)
+
+
+class Quota:
+    """One run's share of a target's room. `client` grants and lists the claims.
+
+    `kept` is the room that the run needs to delete its keys. All amounts are bytes.
+    Errors: UnavailableError if no member tells its size in time, and those of `Client`.
+    """
+
+    def __init__(self, target: Target, client: Client) -> None:
         self._target = target
+        self._client = client
         self._clients = {url: target.client(url) for url in target.urls}
+        self._claims: list[int] = []
 
     def close(self) -> None:
-        """Closes the connections."""
+        """Withdraws the claim, and closes the connections. Call it when the sizes show all."""
+        with suppress(KvnodeError):     # the claim then expires
+            self._claim(0)
         for client in self._clients.values():
             client.close()
 
-    def room_bytes(self) -> int:
-        """Returns how many bytes may follow the writes that were acknowledged before this call.
+    def begin(self, kept: int, least: int = 0) -> int:
+        """Returns how much a load may write. It waits a few seconds if others claim its share.
 
-        Blocking: for COMMIT_SECONDS, and STATUS_SECONDS for each member that is down.
-        Errors: UnavailableError if no member tells its size within the target's timeout.
+        least: the load is useless with less.
+        """
+        for _ in range(CLAIM_ATTEMPTS):
+            allowed, enough = self._share(kept, 0, least)
+            if enough:
+                return allowed
+            self._claim(kept, RESTING_CLAIM_SECONDS)
+            time.sleep(random.random())     # so that runs that began together take turns
+        return self._share(kept, 0, least)[0]
+
+    def renew(self, kept: int, held: int, least: int = 0) -> int:
+        """Returns how much may follow the writes that were answered before this call.
+
+        held: how much may follow them so far. Blocking: for COMMIT_SECONDS.
         """
         time.sleep(COMMIT_SECONDS)
+        return self._share(kept, held, least)[0]
+
+    def end(self, kept: int) -> None:
+        """Gives up what a load has not used. Blocking: for COMMIT_SECONDS. Errors: none."""
+        time.sleep(COMMIT_SECONDS)
+        with suppress(KvnodeError):
+            self._claim(kept, RESTING_CLAIM_SECONDS)
+
+    def _share(self, kept: int, held: int, least: int) -> tuple[int, bool]:
+        """Returns what the run may write, and whether waiting for the others is needless."""
+        others = self._other_claims()
+        room = self.fullest().room - kept
+        fair = max(room // (len(others) + 2), 0)        # one part stays free for a new run
+        least = least if least <= room else 0
+        wanted = max(min(fair, max((room - sum(others)) // 2, held)), least)
+        try:
+            self._claim(kept + max(held, wanted))
+        except RequestError as error:
+            if error.code != Code.NO_SPACE:
+                raise
+            return 0, True
+        if wanted > held:
+            claimed = sum(self._other_claims())
+            if (free := self.fullest().room - kept - claimed) < wanted:
+                wanted = max(free, held)
+                self._claim(kept + wanted)
+        return wanted, wanted >= max(least, fair // 4)
+
+    def _claim(self, amount: int, seconds: int = CLAIM_SECONDS) -> None:
+        """Replaces this run's claim. After an error, the next call withdraws what is left."""
+        if amount:
+            lease = CLAIM_TAG << 32 | random.getrandbits(16) << 16 | ceil(log2(amount) * 1024)
+            self._claims.append(lease)
+            try:
+                self._client.grant(seconds, lease)
+            except RequestError as error:
+                if error.code != Code.LEASE_EXIST:
+                    raise
+                self._claims.pop()
+                return self._claim(amount, seconds)
+        while len(self._claims) > bool(amount):
+            try:
+                self._client.revoke(self._claims[0])
+            except RequestError as error:
+                if error.code != Code.LEASE_NOT_FOUND:
+                    raise
+            del self._claims[0]
+
+    def _other_claims(self) -> list[int]:
+        try:
+            leases = self._client.leases().leases
+        except RequestError as error:
+            if error.code != Code.PERMISSION_DENIED:
+                raise
+            return [0] * UNSEEN_RUNS
+        return [ceil(2 ** ((lease.id & 0xFFFF) / 1024)) for lease in leases
+                if lease.id >> 32 == CLAIM_TAG and lease.id not in self._claims]
+
+    def fullest(self) -> Size:
+        """Returns the size of the member with the least room.
+
+        Blocking: for STATUS_SECONDS for each member that is down.
+        """
         for timeout in (STATUS_SECONDS, self._target.timeout):
-            rooms = []
+            sizes = []
             for url in self._clients:
                 try:
-                    used, quota = self._sizes(url, timeout)
-                    rooms.append(quota * QUOTA_PART - used if quota > 0 else UNLIMITED_BYTES)
+                    sizes.append(Size(*self._sizes(url, timeout)))
                 except (KvnodeError, OSError, HTTPException) as error:
                     problem = error
-            if rooms:
-                return int(min(rooms) / PAGE_WASTE)
+            if sizes:
+                return min(sizes, key=lambda size: size.room)
         raise UnavailableError(f"can't read how much of the quota is in use: {problem}")
 
     def _sizes(self, url: str, timeout: float) -> tuple[float, float]:

@@ -4,39 +4,64 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Mapping
+from itertools import compress
 
 import numpy as np
 
+from kvnode._core.loadgen.tally import SAMPLE
 from kvnode.loadgen.results import ALL, LATENCY_US_MAX, Figures, Point, combine, new_histogram
 from kvnode.loadgen.workload import WATCH, Workload
 
 POINTS_MAX = 2000
 HISTOGRAM_BITS = 8      # the precision of `new_histogram`
+DRAIN_MEDIANS = 2
+"""The measured time includes the responses that follow the load's end within so many medians."""
 
 Errors = Mapping[tuple[int, str], int]
+
+
+def _latencies(samples: np.ndarray) -> tuple[np.ndarray, np.ndarray]:
+    """Returns the distinct latencies in microseconds, in rising order, and their counts.
+
+    Recording a value takes as long as sending a request. So they are rounded to the histogram's
+    precision, which leaves few.
+    """
+    latencies, keys = samples["latency_ns"], samples["keys"]
+    micros = np.minimum(latencies // 1000, LATENCY_US_MAX)
+    shift = np.maximum(np.frexp(micros)[1] - HISTOGRAM_BITS, 0)
+    micros = micros >> shift << shift
+    values, counts = np.unique(micros[latencies >= 0], return_counts=True)
+    several = np.flatnonzero(keys < -1)
+    np.add.at(counts, np.searchsorted(values, micros[several]), -keys[several] - 1)
+    return values, counts
 
 
 class _Totals:
     """The running totals of one operation."""
 
-    def __init__(self) -> None:
+    def __init__(self, counts_keys: bool) -> None:
         self.histogram = new_histogram()
         self.errors: Counter[str] = Counter()
         self.count = self.keys = 0
-        self.last_seconds = 0.0
+        self._counts_keys = counts_keys
 
     def add(self, samples: np.ndarray) -> None:
-        self.count += len(samples)
-        self.keys += int(samples["keys"].sum())
-        self.last_seconds = int(samples["at_ns"][-1]) / 1e9
-        latencies = samples["latency_ns"]
-        # Recording a value takes as long as sending a request. So round the values to the
-        # histogram's precision, and record each distinct one once.
-        micros = np.minimum(latencies[latencies >= 0] // 1000, LATENCY_US_MAX)
-        shift = np.maximum(np.frexp(micros)[1] - HISTOGRAM_BITS, 0)
-        values, counts = np.unique(micros >> shift << shift, return_counts=True)
+        count, keys = self._successes(samples)
+        self.count += count
+        self.keys += keys
+        values, counts = _latencies(samples)
         for value, count in zip(values.tolist(), counts.tolist(), strict=True):
             self.histogram.record_value(value, count)
+
+    def figures(self, seconds: float, late: np.ndarray) -> Figures:
+        late_count, late_keys = self._successes(late)
+        return Figures(
+            seconds, self.count, self.keys, (self.count - late_count) / seconds,
+            (self.keys - late_keys) / seconds, dict(self.errors), self.histogram.encode().decode())
+
+    def _successes(self, samples: np.ndarray) -> tuple[int, int]:
+        keys = samples["keys"][samples["keys"] >= 0]
+        return int(keys.sum()) if self._counts_keys else len(keys), int(keys.sum())
 
 
 class Recorder:
@@ -46,29 +71,30 @@ class Recorder:
         self.names = [*workload.operations, *([WATCH] if workload.watchers else [])]
         self.timeline: list[Point] = []
         self.count = self.failed = 0
-        self._totals = [_Totals() for _ in self.names]
+        self._totals = [_Totals(counts_keys=name == WATCH) for name in self.names]
+        self._after_end = [np.empty(0, SAMPLE)]
         self._in_all = np.array(
             [name != WATCH and workload.operations[name].kind != "compact" for name in self.names])
         self._intervals = 0
         self._intervals_per_point = 1
 
-    def add(self, samples: np.ndarray, errors: Errors) -> None:
-        """Adds what `Tally.take` returned to the totals."""
+    def add(self, samples: np.ndarray, errors: Errors, end_seconds: float = np.inf) -> None:
+        """Adds what `Tally.take` returned to the totals. The load ends at `end_seconds`."""
         for number, totals in enumerate(self._totals):
             if len(own := samples.compress(samples["operation"] == number)):
                 totals.add(own)
-                self.count += len(own) if self._in_all[number] else 0
+        self.count = sum(one.count for one in compress(self._totals, self._in_all))
+        if len(samples) and samples["at_ns"][-1] > end_seconds * 1e9:
+            self._after_end.append(samples[samples["at_ns"] > end_seconds * 1e9])
         for (number, text), count in errors.items():
             self._totals[number].errors[text] += count
             self.failed += count
 
     def add_point(self, seconds: float, samples: np.ndarray, errors: Errors) -> None:
         """Extends the timeline to `seconds`. The points of a long run cover several intervals."""
-        latencies = samples["latency_ns"][self._in_all[samples["operation"]]]
-        rank = len(latencies) * 99 // 100
-        p99 = int(np.partition(latencies, rank)[rank]) / 1e9 if len(latencies) else None
+        count, p99 = self._count_and_p99(samples)
         points = self.timeline
-        rate = len(latencies) / (seconds - (points[-1].seconds if points else 0))
+        rate = count / (seconds - (points[-1].seconds if points else 0))
         points.append(Point(seconds, rate, p99, sum(errors.values())))
         if self._intervals % self._intervals_per_point:
             self._join(len(points) - 2)
@@ -77,6 +103,20 @@ class Recorder:
             self._intervals_per_point *= 2
             for index in range(POINTS_MAX // 2):
                 self._join(index)
+
+    def add_to_last_point(self, samples: np.ndarray, errors: Errors) -> None:
+        """Adds what follows the load's end. As a point, it would look like a drop in throughput."""
+        last = self.timeline[-1]
+        p99 = max(last.p99 or 0, self._count_and_p99(samples)[1] or 0) or None
+        self.timeline[-1] = last._replace(p99=p99, errors=last.errors + sum(errors.values()))
+
+    def _count_and_p99(self, samples: np.ndarray) -> tuple[int, float | None]:
+        samples = samples.compress(self._in_all[samples["operation"]])
+        if not len(samples):
+            return 0, None
+        values, counts = _latencies(samples)
+        p99 = values[np.searchsorted(counts.cumsum(), counts.sum() * 99 // 100, "right")]
+        return int(np.count_nonzero(samples["keys"] >= 0)), int(p99) / 1e6
 
     def _join(self, index: int) -> None:
         """Joins a point with the next. The worse p99 stays, so that a spike remains visible."""
@@ -87,11 +127,21 @@ class Recorder:
             b.seconds, count / (b.seconds - start), max(a.p99 or 0, b.p99 or 0) or None,
             a.errors + b.errors)]
 
-    def figures(self, seconds: float) -> dict[str, Figures]:
-        """Returns the figures of each operation and of ALL, for a load that ended at `seconds`."""
+    def figures(self, end_seconds: float) -> dict[str, Figures]:
+        """Returns the figures of each operation and of ALL.
+
+        A slow last response counts in the latencies, but does not stretch the measured time.
+        """
+        histogram = new_histogram()
+        for totals in compress(self._totals, self._in_all):
+            if totals.histogram.get_total_count():
+                histogram.add(totals.histogram)
+        drained = end_seconds + DRAIN_MEDIANS * histogram.get_value_at_percentile(50) / 1e6
+        last = np.concatenate(self._after_end)
+        last = last[last["keys"] >= 0]
+        is_late = last["at_ns"] / 1e9 > drained
+        seconds = max(end_seconds, int(last["at_ns"][~is_late].max(initial=0)) / 1e9)
         found = {
-            name: Figures(max(seconds, one.last_seconds), one.keys if name == WATCH else one.count,
-                          one.keys, dict(one.errors), one.histogram.encode().decode())
-            for name, one in zip(self.names, self._totals, strict=True)}
-        parts = [found[name] for number, name in enumerate(self.names) if self._in_all[number]]
-        return found | {ALL: combine(parts, max(part.seconds for part in parts))}
+            name: totals.figures(seconds, last[is_late & (last["operation"] == number)])
+            for number, (name, totals) in enumerate(zip(self.names, self._totals, strict=True))}
+        return found | {ALL: combine(list(compress(found.values(), self._in_all)), seconds)}

@@ -55,7 +55,7 @@ def _by_percentile(case: Case, colours: Mapping[str, str]) -> go.Figure:
     chart = _chart("Latency by percentile", _PERCENTILE_AXIS, _LATENCY_AXIS)
     for target, turns in case.turns.items():
         total = over_rounds(turns, ALL)
-        nines = np.linspace(0.01, min(np.log10(total.count + 1), 5), 100)
+        nines = np.linspace(0.01, min(np.log10(total.count + total.failed + 1), 5), 100)
         percentiles = (100 - 100 / 10**nines).tolist()
         chart.add_scatter(
             x=nines.tolist(), y=[seconds * 1000 for seconds in total.latencies(percentiles)],

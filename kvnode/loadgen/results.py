@@ -1,4 +1,4 @@
-"""The results of a run, as they are saved in JSON. Times are in seconds."""
+"""The results of a run, as they are saved in JSON. Times are in seconds, unless named `ms`."""
 
 from __future__ import annotations
 
@@ -6,7 +6,8 @@ import os
 import platform
 import time
 from collections import Counter
-from collections.abc import Iterable, Sequence
+from collections.abc import Sequence
+from math import isfinite
 from pathlib import Path
 from typing import NamedTuple
 
@@ -19,10 +20,11 @@ from kvnode._core.loadgen.tally import WRONG
 from kvnode.base.errors import ConfigError, NewerFormatError
 from kvnode.loadgen.workload import Workload
 
-FORMAT = 1
+FORMAT = 2
 ALL = "all"
 """The name for all operations together, except for watches and compactions."""
 LATENCY_US_MAX = 24 * 3600 * 1_000_000
+PERCENTILES = {"p50": 50, "p90": 90, "p95": 95, "p99": 99, "p99.9": 99.9, "max": 100}
 
 
 def new_histogram() -> HdrHistogram:
@@ -36,19 +38,20 @@ class Figures(Struct):
     seconds: float
     count: int
     keys: int
+    """Keys written or returned."""
+    rate: float
+    key_rate: float
+    """These two are per second, and leave out the responses that arrived after `seconds`."""
     errors: dict[str, int]
     histogram: str
-    """The latencies in microseconds, in HdrHistogram's compressed base64 encoding."""
+    """The latencies in microseconds, in HdrHistogram's compressed base64 encoding. A request that
+    got no response, or was never sent, counts with the time that it waited."""
+    latency_ms: dict[str, float] = field(default_factory=dict)
+    """The histogram's PERCENTILES, for other programs. It is empty if the histogram is."""
 
-    @property
-    def rate(self) -> float:
-        """`count` per second."""
-        return self.count / self.seconds if self.count else 0.0
-
-    @property
-    def key_rate(self) -> float:
-        """Keys written or returned per second."""
-        return self.keys / self.seconds if self.keys else 0.0
+    def __post_init__(self) -> None:
+        found = zip(PERCENTILES, self.latencies(list(PERCENTILES.values())), strict=True)
+        self.latency_ms = {name: round(value * 1000, 3) for name, value in found if isfinite(value)}
 
     @property
     def failed(self) -> int:
@@ -65,19 +68,24 @@ class Figures(Struct):
         return self.latencies([percentile])[0]
 
 
-def combine(parts: Iterable[Figures], seconds: float) -> Figures:
+def combine(parts: Sequence[Figures], seconds: float) -> Figures:
     """Adds up figures that together took `seconds`."""
-    histogram, count, keys, errors = new_histogram(), 0, 0, Counter[str]()
+    histogram, errors = new_histogram(), Counter[str]()
     for part in parts:
         histogram.decode_and_add(part.histogram)
-        count += part.count
-        keys += part.keys
         errors.update(part.errors)
-    return Figures(seconds, count, keys, dict(errors), histogram.encode().decode())
+    return Figures(
+        seconds, sum(part.count for part in parts), sum(part.keys for part in parts),
+        sum(part.rate * (part.seconds / seconds) for part in parts),
+        sum(part.key_rate * (part.seconds / seconds) for part in parts),
+        dict(errors), histogram.encode().decode())
 
 
 class Point(NamedTuple):
-    """All requests of a short interval that ends at `seconds`."""
+    """All requests of a short interval that ends at `seconds`.
+
+    The `p99` and `errors` of a turn's last point include the requests that ended after the load.
+    """
 
     seconds: float
     rate: float
@@ -99,12 +107,14 @@ class Turn(Struct):
     generator_limited: bool
     reached_quota: bool
     notes: list[str]
+    findings: list[str] = field(default_factory=list)
+    """What verification found after the load, or could not check. Each fails the run."""
 
     @property
     def is_wrong(self) -> bool:
         """Whether a response failed its verification."""
-        return any(text.startswith(WRONG)
-                   for figures in self.operations.values() for text in figures.errors)
+        errors = [text for figures in self.operations.values() for text in figures.errors]
+        return any(text.startswith(WRONG) for text in errors + self.findings)
 
 
 def over_rounds(turns: Sequence[Turn], operation: str) -> Figures:
@@ -150,6 +160,8 @@ class Run(Struct, kw_only=True):
     capacities: dict[str, Capacity] = field(default_factory=dict)
     objectives: str = ""
     verified: bool = False
+    leftovers: list[str] = field(default_factory=list)
+    """For each target, the space that stays in use and how to free it."""
 
     def encode(self) -> bytes:
         """Returns the run as JSON."""
@@ -166,6 +178,9 @@ def read_run(path: Path) -> Run:
     try:
         if (found := msgspec.json.decode(data, type=_Version).format) > FORMAT:
             raise NewerFormatError(str(path), found, FORMAT)
+        if found < FORMAT:
+            raise ConfigError(f"{path} has format {found}, and this version reads only format "
+                              f"{FORMAT}: run the load again")
         return msgspec.json.decode(data, type=Run)
     except msgspec.DecodeError as error:
         raise ConfigError(f"{path} was not written by `kvnode bench --save`: {error}") from None

@@ -1,44 +1,57 @@
-"""The part of a store that belongs to a run: a random prefix, and the leases of its keys.
+"""The part of a store that belongs to a run: a prefix of its own, and the leases of its keys.
 
 Invariants:
   1. Nothing outside the prefix is written or deleted.
   2. The store is compacted only if `compact` is set, whatever a workload says.
   3. Leaving the `with` block removes the keys and leases, or raises an error that says how to.
+     With `keep`, the keys without leases stay.
+  4. No two runs use one prefix at the same time.
 """
 
 from __future__ import annotations
 
 import os
 import time
-from collections.abc import Callable
+import zlib
+from collections.abc import Callable, Iterator
 from contextlib import ExitStack, closing, suppress
 from functools import partial
+from itertools import count, islice
 from math import ceil
 from typing import Self
 
 from msgspec.structs import replace
 
 from kvnode._core.loadgen.key_set import KeySet
-from kvnode._core.loadgen.requests import overhead_bytes
-from kvnode.base.codes import AGAIN, MAYBE, Code
+from kvnode._core.loadgen.requests import LEASE_SECONDS, overhead_bytes
+from kvnode._core.loadgen.send_loop import clock_ns
+from kvnode._core.loadgen.tally import WRONG
+from kvnode._core.loadgen.watch_stream import INCOMPLETE
+from kvnode.base.codes import AGAIN, MAYBE, Code, Kind
 from kvnode.base.errors import CallerError, KvnodeError, PeerError, RequestError
 from kvnode.base.limits import MIB
+from kvnode.client.conditions import put, version
+from kvnode.client.messages import range_request
 from kvnode.loadgen.connections import reserve_descriptors
-from kvnode.loadgen.quota import QUOTA_PART, Quota, QuotaError
+from kvnode.loadgen.quota import COMMIT_SECONDS, QUOTA_PART, Quota, QuotaError
 from kvnode.loadgen.results import ALL, Turn
 from kvnode.loadgen.target import Target
 from kvnode.loadgen.turn import Load, Observer
 from kvnode.loadgen.workload import Keys, Operation, Workload
 
 PARENT_PREFIX = "/kvnode-bench/"
-LEASE_SECONDS = 7 * 24 * 3600
 PRELOAD_TXN_OPS = 100
 PRELOAD_TXN_BYTES = MIB // 2
 PRELOAD_CLIENTS = 16
+PUT_FRAME_BYTES = 32
 DELETE_KEYS_MAX = 10_000
 """A larger delete would hold up the store's other clients."""
 ATTEMPTS = 3
 COMPACT_SECONDS = 300.0
+READ_BYTES_MAX = 2 * MIB
+OWNER_SECONDS = 60
+RENEWALS_CHECKED = 20
+RENEWAL_SLACK_SECONDS = 2
 
 
 class Sandbox:
@@ -47,8 +60,11 @@ class Sandbox:
     parent: the run's own prefix starts with this.
     verify: check the responses and events.
     compact: allow compactions, and compact after removing keys.
-    keep: leave the keys in the store at the end.
+    keep: leave the keys in the store, and use those that an earlier run has left.
     """
+
+    leftover = ""
+    """After the `with` block: how much space stays in use, and how to free it."""
 
     def __init__(
         self, target: Target, observer: Observer | None = None, *, parent: str = PARENT_PREFIX,
@@ -58,9 +74,11 @@ class Sandbox:
         self.observer = observer or Observer()
         self.prefix = f"{parent}{os.urandom(4).hex()}/"
         self.about = ",".join(target.urls)
+        self._parent = parent
         self._verify = verify
         self._compact = compact
         self._keep = keep
+        self._has_sent = False
         self._shapes: dict[str, Keys] = {}
         self._keys: dict[str, KeySet] = {}
 
@@ -70,13 +88,16 @@ class Sandbox:
         with ExitStack() as stack:
             try:
                 self._client = stack.enter_context(self.target.client())
-                self._quota = stack.enter_context(closing(Quota(self.target)))
+                self._quota = stack.enter_context(closing(Quota(self.target, self._client)))
                 if self._client.range(self.prefix, prefix=True, count_only=True).count:
                     raise CallerError(f"{self.prefix} is in use, so run the command again")
                 self._client.delete(self.prefix, prefix=True)       # needs permission to write
                 if self._compact:
                     needed = "compact: leave out --compact, or log in as root"
                     _insist(partial(self._client.compact, 1))       # this discards nothing
+                self._size_before = self._quota.fullest()
+                if self._keep:
+                    self._own_kept_prefix(stack.enter_context(self._client.lease(OWNER_SECONDS)).id)
                 with suppress(RequestError):
                     self.about += f" (version {self._client.status().version})"
             except KvnodeError as error:
@@ -87,10 +108,36 @@ class Sandbox:
             self._opened = stack.pop_all()
         return self
 
+    def _own_kept_prefix(self, lease: int) -> None:
+        """Takes the first of the prefixes for kept keys that no other run is using."""
+        for number in count(1):
+            self.prefix = f"{self._parent}kept-{number}/"
+            if self._client.txn(
+                    version(self.prefix) == 0, then=[put(self.prefix, "", lease=lease)]).succeeded:
+                return
+
     def __exit__(self, *_: object) -> None:
         with self._opened:
-            if not self._keep:
-                self._clear()
+            self._clear()
+            if self._has_sent:
+                time.sleep(COMMIT_SECONDS)
+                with suppress(KvnodeError):
+                    self.leftover = self._describe_leftover()
+
+    def _describe_leftover(self) -> str:
+        used, quota = self._quota.fullest()
+        grown = max(used - self._size_before.used, 0)
+        part = f", or {used / quota:.0%} of its quota" if quota > 0 else ""
+        text = (f"The run has left {grown / MIB:,.1f} MiB more in use in {self.target.name}, which "
+                f"now uses {used / MIB:,.1f} MiB{part}.")
+        kvnode = f"kvnode --endpoints {','.join(self.target.urls)}"
+        if self._keep:
+            return (f"{text} The next run with --keep uses the same keys. To free the space, run "
+                    f"`{kvnode} del --prefix {self.prefix}`, and then compact the store.")
+        if self._compact:
+            return f"{text} The history was compacted. `{kvnode} defrag` shrinks the file."
+        return (f"{text} The keys are deleted, but their history stays. `{kvnode} compaction "
+                f"{self.revision()}` frees it, and discards the history of all other keys too.")
 
     def prepare(self, workload: Workload) -> None:
         """Creates a workload's keys and leases. Errors: QuotaError, those of `Client`."""
@@ -98,37 +145,56 @@ class Sandbox:
         if workload.keys == self._shapes:
             return
         self._clear()
-        self._keys = {
-            name: KeySet(f"{self.prefix}{name}/".encode(), shape.count, shape.key_size,
-                         shape.value_sizes, workload.seed, self._verify)
-            for name, shape in workload.keys.items()}
-        needed = sum(
-            shape.count * (keys.key_bytes + 2 * overhead_bytes(keys) + sum(shape.value_sizes) / 2)
-            for shape, keys in zip(workload.keys.values(), self._keys.values(), strict=True)
-            if shape.preload)
+        self._keys = {name: self._key_set(name, shape) for name, shape in workload.keys.items()}
+        needed = {}
+        for name, shape in workload.keys.items():
+            keys = self._keys[name]
+            if self._keep and shape.leases:     # only a run that was killed leaves such keys
+                self._client.delete(keys.prefix, prefix=True)
+            complete = self._keep and keys.adopt(self._read(keys, shape))
+            if shape.preload and not complete:
+                needed[name] = ceil(shape.count * (
+                    keys.key_bytes + 2 * overhead_bytes(keys) + sum(shape.value_sizes) / 2
+                    + PUT_FRAME_BYTES))
         too_large = QuotaError(
-            f"the keys of {workload.name} ({needed / MIB:,.1f} MiB) might take {self.target.name} "
-            f"beyond {QUOTA_PART:.0%} of its quota: use fewer keys, or compact the store")
-        if needed and needed > self._room_bytes():
+            f"the keys of {workload.name} ({sum(needed.values()) / MIB:,.1f} MiB) might take "
+            f"{self.target.name} beyond {QUOTA_PART:.0%} of its quota: use fewer keys, compact the "
+            "store, or wait for other runs to end")
+        if needed and sum(needed.values()) > self._quota.fullest().room:
             raise too_large
         for name, shape in workload.keys.items():
             leases = self._keys[name].leases
             while len(leases) < shape.leases and not self.observer.stopped:
                 leases.append(self._client.grant(LEASE_SECONDS).id)
-            if shape.preload and not self.observer.stopped:
-                turn = self._load_keys(_preload(workload, name))
+            if name in needed and not self.observer.stopped:
+                turn = self._load_keys(_preload(workload, name), needed[name])
                 if turn.reached_quota:
                     raise too_large
                 for text in turn.operations[ALL].errors:
                     raise CallerError(f"loading the keys into {self.target.name} failed: {text}")
         self._shapes = workload.keys
 
-    def _load_keys(self, preload: Workload) -> Turn:
+    def _key_set(self, name: str, shape: Keys) -> KeySet:
+        if self._keep:      # keys of another shape stay beside these
+            sizes = shape.count, shape.key_size, shape.value_sizes, shape.preload, shape.leases
+            name += f"-{zlib.crc32(repr(sizes).encode()):08x}"
+        return KeySet(f"{self.prefix}{name}/".encode(), shape.count, shape.key_size,
+                      shape.value_sizes, self._verify)
+
+    def _read(self, keys: KeySet, shape: Keys) -> Iterator[bytes]:
+        """Yields RangeResponses with all keys of a set. Only verification needs their values."""
+        stored = self._client.range(keys.prefix, prefix=True, count_only=True).count
+        each = keys.key_bytes + shape.value_sizes[1] * self._verify
+        for prefix in keys.parts(stored, READ_BYTES_MAX // each):
+            body = range_request(prefix, prefix + b"\xff", keys_only=not self._verify)
+            yield self._client.call(Kind.RANGE, body)
+
+    def _load_keys(self, preload: Workload, needed_bytes: int) -> Turn:
         """Starts again if only some writes fail, as they do when a member dies."""
         for _ in range(ATTEMPTS):
-            turn = self._send(preload, preloading=True)
+            turn = self._send(preload, needed_bytes)
             writes = turn.operations[ALL]
-            if not (writes.failed and writes.count) or turn.reached_quota:
+            if not (writes.failed and writes.count) or turn.reached_quota or turn.is_wrong:
                 break
         return turn
 
@@ -137,26 +203,39 @@ class Sandbox:
         self.prepare(workload)
         allowed = {name: operation for name, operation in workload.operations.items()
                    if operation.kind != "compact" or self._compact}
-        turn = self._send(replace(workload, operations=allowed), preloading=False)
+        turn = self._send(replace(workload, operations=allowed))
         if allowed != workload.operations:
             turn.notes.append("Compactions were left out. --compact allows them.")
+        if self._verify and not self.observer.stopped:
+            if any(INCOMPLETE in figures.errors for figures in turn.operations.values()):
+                turn.findings.append("some events did not arrive, so they could not be checked")
+            try:
+                turn.findings += [WRONG + text for text in self._check_store() if text]
+            except KvnodeError as error:
+                turn.findings.append(f"the keys could not be read back: {error}")
         return turn
 
-    def _send(self, workload: Workload, preloading: bool) -> Turn:
-        self.observer.on_start(self.target.name, workload, preloading)
+    def _check_store(self) -> Iterator[str | None]:
+        """Finds writes and renewals that were acknowledged, but not executed."""
+        for name, keys in self._keys.items():
+            yield keys.check_all(self._read(keys, self._shapes[name]))
+            for lease, planned_ns in islice(keys.renewed.items(), RENEWALS_CHECKED):
+                used = LEASE_SECONDS - self._client.time_to_live(lease).ttl
+                if used > (clock_ns() - planned_ns) / 1e9 + RENEWAL_SLACK_SECONDS:
+                    yield "a renewal did not extend its lease"
+                    break
+
+    def _send(self, workload: Workload, preload_bytes: int = 0) -> Turn:
+        self.observer.on_start(self.target.name, workload, preloading=bool(preload_bytes))
         log_in = partial(self.target.log_in, self._client)
         log_in()
-        load = Load(self.target, workload, self._keys, self.revision(), self._room_bytes, log_in)
-        return load.run(self.observer)
+        load = Load(self.target, workload, self._keys, self.revision(), self._quota, log_in)
+        self._has_sent = True
+        return load.run(self.observer, preload_bytes)
 
     def revision(self) -> int:
         """Returns the store's current revision."""
         return self._client.range(self.prefix).revision
-
-    def _room_bytes(self) -> int:
-        """Deleting a key writes a record too, so that much room is kept for the end."""
-        room = self._quota.room_bytes()
-        return room - sum(keys.created * overhead_bytes(keys) for keys in self._keys.values())
 
     def _clear(self) -> None:
         if not self._keys:
@@ -164,16 +243,19 @@ class Sandbox:
         delete = partial(self._client.delete, prefix=True)
         try:
             for keys in self._keys.values():
-                for prefix in keys.parts(DELETE_KEYS_MAX):
+                stays = self._keep and not keys.leases
+                for prefix in () if stays else keys.parts(keys.created, DELETE_KEYS_MAX):
                     _insist(partial(delete, prefix))
                 while keys.leases:
                     _insist(partial(self._client.revoke, keys.leases.pop()))
-            _insist(partial(delete, self.prefix))       # writes that timed out may have arrived
+            if not self._keep:
+                _insist(partial(delete, self.prefix))   # writes that timed out may have arrived
         except KvnodeError as error:
             raise CallerError(f"keys were left in {self.target.name} ({error}): remove them with "
                               f"`kvnode del --prefix {self.prefix}`") from error
         self._keys, self._shapes = {}, {}
-        self.free_history()
+        if not self._keep:
+            self.free_history()
 
     def free_history(self) -> None:
         """Compacts the store, if that is allowed."""

@@ -4,16 +4,16 @@ from __future__ import annotations
 
 import itertools
 from collections.abc import Iterable, Iterator, Sequence
-from math import isfinite
+from math import isfinite, nan
 from typing import NamedTuple
 
 import numpy as np
 
-from kvnode.loadgen.objectives import misses, parse_objectives
+from kvnode.loadgen.objectives import Objective, misses, parse_objectives
 from kvnode.loadgen.results import ALL, Case, Run, Turn, over_rounds
-from kvnode.loadgen.workload import READS, WATCH
+from kvnode.loadgen.workload import WATCH
 
-PERCENTILES = {"p50": 50, "p99": 99, "p99.9": 99.9, "max": 100}
+COLUMNS = ("p50", "p99", "p99.9", "max")
 GAPS_SHOWN = 3
 
 
@@ -78,11 +78,11 @@ def tables(run: Run) -> list[Table]:
                    if name in turns[0].operations}
         for target, turns in present.items():
             total = over_rounds(turns, name)
-            latencies = total.latencies(list(PERCENTILES.values()))
             figures.append([
                 label, target, figure(total.rate),
                 figure(total.key_rate) if total.keys > total.count else "",
-                *(figure(seconds * 1000) for seconds in latencies), f"{total.failed:,}"])
+                *(figure(total.latency_ms.get(name, nan)) for name in COLUMNS),
+                f"{total.failed:,}"])
             if name != ALL or case.load:
                 errors += [[label, target, text, f"{n:,}"] for text, n in total.errors.items()]
             first = next(iter(present))
@@ -95,11 +95,16 @@ def tables(run: Run) -> list[Table]:
             row[1] = ""
     return [_without_empty_columns(table) for table in (
         Table("Throughput, and latency in ms",
-              ["", "target", "per second", "keys/s", *PERCENTILES, "errors"], figures, 2),
-        Table("Ratios: the median and the range over the rounds",
+              ["", "target", "per second", "keys/s", *COLUMNS, "errors"], figures, 2),
+        Table("Ratios" if all(map(_has_single_round, run.cases)) else
+              "Ratios: the median and the range over the rounds",
               ["", "targets", "throughput", "p99"], compared, 2),
         Table("Errors", ["", "target", "kind", "count"], errors, 3),
     ) if table.rows]
+
+
+def _has_single_round(case: Case) -> bool:
+    return any(len(turns) == 1 for turns in case.turns.values())
 
 
 def _measures(turns: Sequence[Turn], name: str) -> tuple[list[float], list[float]]:
@@ -121,6 +126,9 @@ def notes(run: Run) -> list[str]:
             place = f"{title(case)} on {target}" if len(run.targets) > 1 else title(case)
             for text in _notes_of(turns):
                 places.setdefault(text, {})[place] = None
+        if len(case.turns) > 1 and not case.load and _has_single_round(case):
+            places.setdefault("A single round shows no spread, so a difference may be chance. "
+                              "Measure with --rounds 3 or more.", {})[title(case)] = None
     return [f"{text} ({'; '.join(where)})" for text, where in places.items()]
 
 
@@ -144,6 +152,8 @@ def failures(run: Run) -> list[str]:
             place = f"{title(case)} on {target}"
             if any(turn.is_wrong for turn in turns):
                 found.append(f"{place} got wrong responses.")
+            found += [f"{place}, after the load: {text}." for text in
+                      dict.fromkeys(text for turn in turns for text in turn.findings)]
             if case.load:
                 continue
             if not any(turn.operations[ALL].count for turn in turns):
@@ -153,7 +163,24 @@ def failures(run: Run) -> list[str]:
             elif objectives and any(turn.reached_quota for turn in turns):
                 found.append(f"{place} stopped at the quota, too early to judge the objectives. "
                              "Compact the store, or write less.")
+            elif problem := _mostly_failed(turns, objectives):
+                found.append(f"{place} {problem}.")
     return found
+
+
+def _mostly_failed(turns: Sequence[Turn], objectives: Sequence[Objective]) -> str:
+    """Says how a round failed for the most part. An objective for errors replaces this rule."""
+    bounded = {one.operation for one in objectives if one.measure == "errors"}
+    for turn in turns:
+        for name, one in turn.operations.items():
+            if one.failed > one.count and not bounded & {name, ALL}:
+                return f"had {one.failed:,} errors and only {one.count:,} successes of `{name}`"
+        # Without a rate, no requests are sent while the store is away, so few of them fail.
+        total = turn.operations[ALL]
+        away = sum(max(min(length, total.seconds - start), 0) for start, length in turn.gaps)
+        if total.failed and away > total.seconds / 2 and not bounded:
+            return f"had no success in {away:.1f} of its {total.seconds:.1f} s"
+    return ""
 
 
 def conclusions(run: Run) -> list[str]:
@@ -164,12 +191,5 @@ def conclusions(run: Run) -> list[str]:
         if run.objectives and not any(case.load for case in run.cases):
             found.append(f"The objectives were met: {run.objectives}")
         if run.verified:
-            found.append(
-                "All values and events that arrived were correct." if any(map(_reads, run.cases))
-                else "--verify had no values or events to check. --streams 1 adds a watch.")
+            found.append("All responses and events that arrived were correct.")
     return found
-
-
-def _reads(case: Case) -> bool:
-    operations = case.workload.operations.values()
-    return bool(case.workload.watchers) or any(one.kind in READS for one in operations)

@@ -10,14 +10,14 @@ import gc
 import sys
 import threading
 import time
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 
 import numpy as np
 
 from kvnode._core.loadgen.key_set import KeySet
-from kvnode._core.loadgen.requests import Template
+from kvnode._core.loadgen.requests import Template, overhead_bytes
 from kvnode._core.loadgen.send_loop import SendLoop, clock_ns
 from kvnode._core.loadgen.tally import Tally
 from kvnode._core.loadgen.watch_stream import WatchStream
@@ -27,7 +27,7 @@ from kvnode.base.limits import MIB
 from kvnode.client.credentials import TOKEN_REFUSED
 from kvnode.loadgen.connections import connections
 from kvnode.loadgen.plans import sources
-from kvnode.loadgen.quota import QUOTA_PART, UNLIMITED_BYTES
+from kvnode.loadgen.quota import QUOTA_PART, UNLIMITED_BYTES, Quota
 from kvnode.loadgen.recorder import Errors, Recorder
 from kvnode.loadgen.results import Turn
 from kvnode.loadgen.target import Target
@@ -61,18 +61,24 @@ class Observer:
         """The recorder has added the outcomes of an interval."""
 
 
+def delete_bytes(sets: Iterable[KeySet]) -> int:
+    """Returns the room that is kept for the end, because deleting a key writes a record too."""
+    return sum(keys.created * overhead_bytes(keys) for keys in sets)
+
+
 class Load:
     """One turn. The watches start after `revision`.
 
-    room_bytes: returns how much more may be written. log_in: renews the target's token.
+    log_in: renews the target's token.
     """
 
     def __init__(
         self, target: Target, workload: Workload, keys: Mapping[str, KeySet], revision: int,
-        room_bytes: Callable[[], int], log_in: Callable[[], None],
+        quota: Quota, log_in: Callable[[], None],
     ) -> None:
         self._workload = workload
-        self._room_bytes = room_bytes
+        self._sets = keys.values()
+        self._quota = quota
         self._log_in = log_in
         self._patience_seconds = GIVE_UP_TIMEOUTS * target.timeout
         self._tally = Tally()
@@ -90,10 +96,15 @@ class Load:
             templates, sources(workload), self._links[: workload.conns], streams,
             self._links[workload.conns :], self._tally, int(target.timeout * 1e9))
 
-    def run(self, observer: Observer) -> Turn:
-        """Sends the load. Errors: UnavailableError if it can't start."""
+    def run(self, observer: Observer, needed_bytes: int = 0) -> Turn:
+        """Sends the load. It writes nothing if the quota has no room for `needed_bytes`.
+
+        Errors: UnavailableError if it can't start, and those of `Quota`.
+        """
         workload = self._workload
-        self._read_quota()
+        self._needed_bytes = needed_bytes
+        allowed = self._quota.begin(delete_bytes(self._sets), needed_bytes)
+        self._allow(0, allowed if allowed >= needed_bytes else 0)
         guard = threading.Thread(target=self._guard, daemon=True)
         guard.start()
         switch_seconds, cpu = sys.getswitchinterval(), time.process_time()
@@ -115,6 +126,7 @@ class Load:
             gc.unfreeze()
             sys.setswitchinterval(switch_seconds)
             guard.join()
+            self._quota.end(delete_bytes(self._sets))
         return self._result(time.process_time() - cpu, observer.stopped)
 
     def _follow(self, observer: Observer) -> None:
@@ -126,15 +138,15 @@ class Load:
             if 0 < seconds < INTERVAL_SECONDS / 2 and not ended:
                 continue    # such a short first interval would be a spike in the timeline
             samples, errors = self._tally.take()
-            before = self._recorder.count
-            self._recorder.add(samples, errors)
-            # The last responses of a timed load would look like a drop in throughput.
-            finishing = self._recorder.count > before and (self._workload.total or not before)
-            if seconds > 0 and (now < self._loop.end_ns or finishing):
-                self._recorder.add_point(seconds, samples, errors)
-            observer.on_samples(self._recorder, samples, errors)
+            recorder, end_ns = self._recorder, self._loop.end_ns
+            recorder.add(samples, errors, (end_ns - self._tally.start_ns) / 1e9)
+            if now >= end_ns and recorder.timeline:
+                recorder.add_to_last_point(samples, errors)
+            elif seconds > 0:
+                recorder.add_point(seconds, samples, errors)
+            observer.on_samples(recorder, samples, errors)
             self._token_refused |= any(text in _TOKEN_ERRORS for _, text in errors)
-            if len(samples) or self._workload.duration:
+            if (samples["keys"] >= 0).any() or self._workload.duration:
                 last_success = seconds
             if observer.stopped or seconds > last_success + self._patience_seconds:
                 self._loop.stop()
@@ -147,11 +159,16 @@ class Load:
                     self._log_in()
                 if (self._loop.written_bytes > self._quota_due_bytes
                         or time.monotonic() > self._quota_due_at):
-                    self._read_quota()
+                    self._renew_claim()
 
-    def _read_quota(self) -> None:
-        answered = self._loop.answered_bytes
-        room = self._room_bytes()
+    def _renew_claim(self) -> None:
+        loop = self._loop
+        answered = loop.answered_bytes
+        held = max(loop.written_bytes_max, loop.written_bytes) - answered
+        self._allow(answered, self._quota.renew(
+            delete_bytes(self._sets), held, self._needed_bytes - answered))
+
+    def _allow(self, answered: int, room: int) -> None:
         self._loop.written_bytes_max = min(
             answered + room, self._workload.max_written or UNLIMITED_BYTES)
         self._quota_due_bytes = answered + room // 20

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import json
+
 import numpy as np
 import pytest
 
@@ -12,7 +14,8 @@ from kvnode.loadgen.recorder import POINTS_MAX, Recorder
 from kvnode.loadgen.report import render
 from kvnode.loadgen.results import ALL, Case, Run, Turn, new_histogram
 from kvnode.loadgen.runner import Search
-from kvnode.loadgen.summary import conclusions, failures, ratios, spread
+from kvnode.loadgen.summary import conclusions, failures, notes, ratios, spread, tables
+from kvnode.loadgen.terminal import print_run
 from kvnode.loadgen.workload import read_workload
 
 PUT = read_workload("put")
@@ -39,10 +42,11 @@ def test_recording_in_bulk_equals_recording_each_value() -> None:
 def test_a_long_timeline_stays_short_and_keeps_its_spike() -> None:
     recorder = Recorder(PUT)
     for second in range(1, 5001):
-        recorder.add_point(second, samples([9000 if second == 7 else 1] * 3), {(0, "lost"): 1})
+        recorder.add_point(second, samples([8192 if second == 7 else 1] * 3), {(0, "lost"): 1})
     seconds, rates, tails, errors = zip(*recorder.timeline, strict=True)
     assert len(seconds) <= POINTS_MAX
-    assert (set(np.diff(seconds)), set(rates), max(tails), sum(errors)) == ({4}, {3}, 0.009, 5000)
+    assert (set(np.diff(seconds)), set(rates), sum(errors)) == ({4}, {3}, 5000)
+    assert max(tails) == 0.008192
 
 
 @pytest.mark.parametrize(("text", "failed", "missed"), [
@@ -71,8 +75,67 @@ def test_a_load_that_the_quota_cut_short_meets_no_objective() -> None:
     assert "quota" in "".join(failures(run_of(short)))
 
 
-def test_a_run_that_read_nothing_does_not_claim_to_be_correct() -> None:
-    assert not any("correct" in text for text in conclusions(run_of(turn([100]))))
+def test_a_run_that_could_not_be_checked_does_not_claim_to_be_correct() -> None:
+    unchecked = turn([100])
+    assert "correct" in conclusions(run_of(unchecked))[-1]
+    unchecked.findings.append("the keys could not be read back")
+    assert failures(run_of(unchecked)) and not conclusions(run_of(unchecked))
+
+
+@pytest.mark.parametrize(("failed", "gap", "objectives", "passes"), [
+    (10, 0.4, "", True), (11, 0, "", False), (11, 0, "errors<60%", True), (1, 0.6, "", False),
+    (0, 0.6, "", True)])
+def test_a_run_that_mostly_fails_has_failed(
+    failed: int, gap: float, objectives: str, passes: bool
+) -> None:
+    run = run_of(turn([100] * 100), bad := turn([100] * 10, failed))
+    run.objectives, bad.gaps = objectives, [(1 - gap, 10)]
+    assert (not failures(run)) == passes
+
+
+def test_a_slow_last_response_does_not_stretch_the_time() -> None:
+    recorder = Recorder(PUT)
+    rows = [(n * 20_000_000 + 5_000_000, 5_000_000, 0, 1) for n in range(1, 201)]
+    recorder.add(np.array([*rows, (7 * 10**9, 3 * 10**9, 0, 1)], SAMPLE), {}, 4)
+    figures = recorder.figures(4)[ALL]
+    assert (figures.count, figures.seconds, round(figures.rate)) == (201, 4.005, 50)
+
+
+def test_unanswered_requests_are_latencies_but_not_throughput() -> None:
+    recorder = Recorder(PUT)
+    recorder.add_point(1, samples([100]), {})
+    unsent = np.array([(0, 1000, 0, 1)] * 150 + [(0, 2**22 * 1000, 0, -50)], SAMPLE)
+    recorder.add(unsent, {})
+    recorder.add_to_last_point(unsent, {(0, "not sent"): 50})
+    figures = recorder.figures(1)[ALL]
+    assert figures.rate == 150 and figures.latency(75) < 0.001 and figures.latency(76) > 4
+    assert recorder.timeline == [(1, 1, 2**22 / 1e6, 50)]
+
+
+def test_saved_runs_have_plain_percentiles() -> None:
+    saved = json.loads(run_of(turn(list(range(1, 101)))).encode())
+    assert saved["cases"][0]["turns"]["a"][0]["operations"]["put"]["latency_ms"] == {
+        "p50": 0.05, "p90": 0.09, "p95": 0.095, "p99": 0.099, "p99.9": 0.1, "max": 0.1}
+
+
+@pytest.mark.parametrize("rounds", [1, 2])
+def test_a_comparison_of_single_rounds_says_so(rounds: int) -> None:
+    case = Case(PUT, {"a": [turn([100])] * 2, "b": [turn([100])] * rounds})
+    said = "".join(notes(Run(targets={"a": "", "b": ""}, cases=[case])))
+    assert ("shows no spread" in said) == (rounds == 1)
+
+
+@pytest.mark.parametrize("width", range(30, 100, 7))
+def test_a_narrow_terminal_shows_each_figure(
+    monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str], width: int
+) -> None:
+    monkeypatch.setenv("COLUMNS", str(width))
+    turns = {name: [turn([1_234_567] * 4321, 98_765)] * 2 for name in ("production", "staging")}
+    run = Run(targets=dict.fromkeys(turns, ""), cases=[Case(PUT, turns)])
+    print_run(run)
+    said = capsys.readouterr().out
+    assert max(map(len, said.splitlines())) <= width
+    assert all(cell in said for table in tables(run) for row in table.rows for cell in row)
 
 
 def test_the_report_tells_the_break_between_rounds_from_an_outage() -> None:

@@ -3,48 +3,30 @@
 from __future__ import annotations
 
 import ctypes
+import itertools
 import signal
+import threading
 import time
 from collections.abc import Callable
+from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
 import pytest
+from hdrh.histogram import HdrHistogram
 
 from kvnode import Client
-from kvnode.base.limits import MIB
-from kvnode.loadgen.quota import QuotaError
 from kvnode.loadgen.recorder import Recorder
-from kvnode.loadgen.results import ALL, Turn
+from kvnode.loadgen.results import ALL
 from kvnode.loadgen.sandbox import PARENT_PREFIX, Sandbox
 from kvnode.loadgen.target import Target
 from kvnode.loadgen.turn import Observer
 from kvnode.loadgen.workload import BUILT_IN, WATCH, Workload, build_workload, read_workload
+from tests.loadgen.loads import ETCD, errors, load, needs_etcd, url
 from tests.support.cluster import Cluster, EtcdCluster
-from tests.support.etcd import Etcd, find, why_missing
+from tests.support.etcd import Etcd
 from tests.support.lying_proxy import lying_proxy
 from tests.support.node import Node
-
-ETCD = pytest.param("etcd", marks=pytest.mark.slow)
-
-
-def url(server: Node | Etcd, way: str = "grpc") -> str:
-    return server.endpoint if way == "native" else f"http://{server.address}"
-
-
-def needs_etcd(way: str) -> bool:
-    if way == "etcd" and find("etcd") is None:
-        pytest.skip(why_missing())
-    return way == "etcd"
-
-
-def load(urls: str, workload: Workload, observer: Observer | None = None, **more: Any) -> Turn:
-    with Sandbox(Target("test", urls.split(","), 60), observer, verify=True, **more) as sandbox:
-        return sandbox.run(workload)
-
-
-def errors(turn: Turn) -> set[str]:
-    return {text for figures in turn.operations.values() for text in figures.errors}
 
 
 class Disturbance(Observer):
@@ -109,10 +91,18 @@ def test_errors_are_not_throughput(node: Node, way: str) -> None:
     assert (figures.count, figures.rate) == (0, 0)
 
 
-def test_a_rate_that_is_out_of_reach_leaves_no_request_uncounted(node: Node) -> None:
-    workload = read_workload("put", preload=False, rate=1e7, duration=0.1, warm_up=0, clients=1)
+@pytest.mark.parametrize("warm_up", [0, 0.1])
+def test_a_rate_that_is_out_of_reach_leaves_no_request_uncounted(
+    node: Node, warm_up: float
+) -> None:
+    """The million requests of a warm-up are not errors. One client never gets beyond them."""
+    workload = read_workload(
+        "put", preload=False, rate=1e7, duration=0.1, warm_up=warm_up, clients=1)
     figures = load(url(node), workload).operations[ALL]
-    assert figures.count + figures.errors["not sent: the load fell behind its rate"] == 1_000_000
+    unsent = figures.errors["not sent: the load fell behind its rate"]
+    assert unsent + (0 if warm_up else figures.count) == 1_000_000
+    assert HdrHistogram.decode(figures.histogram).get_total_count() == unsent + figures.count
+    assert figures.latency(10) >= 1
 
 
 @pytest.mark.parametrize("way", ["grpc", "native"])
@@ -129,6 +119,81 @@ def test_a_second_without_a_server_shows_in_the_percentiles(node: Node, way: str
     assert figures.latency(100) > 0.9
     assert figures.latency(100 - 100 * 80 / figures.count) > 0.5
     assert turn.gaps
+
+
+class Freeze(Observer):
+    """Freezes the gateway for three seconds, once `requests` have succeeded."""
+
+    def __init__(self, node: Node, requests: int) -> None:
+        self._signal, self._requests = node.signal_processes, requests
+        self.thaw = threading.Timer(3, self._signal, (signal.SIGCONT, "gateway"))
+
+    def on_samples(self, recorder: Recorder, *_: object) -> None:
+        if recorder.count >= self._requests and self.thaw.ident is None:
+            self._signal(signal.SIGSTOP, "gateway")
+            self.thaw.start()
+
+
+@pytest.mark.slow(seconds=10)
+@pytest.mark.parametrize("clients", [1, 100])
+def test_a_freeze_at_the_end_shows_in_the_percentiles_and_charts(node: Node, clients: int) -> None:
+    """With one client, most of the delayed requests are never sent."""
+    workload = read_workload(
+        "range", preload=False, rate=50, clients=clients, warm_up=0, duration=4)
+    turn = load(url(node), workload, Freeze(node, 125))
+    figures = turn.operations[ALL]
+    assert figures.count + figures.failed == 200 and bool(figures.failed) == (clients == 1)
+    assert figures.latency(90) > 1
+    assert max(point.p99 or 0 for point in turn.timeline) >= 0.98 * figures.latency(99)
+    assert sum(point.errors for point in turn.timeline) == figures.failed
+
+
+@pytest.mark.slow(seconds=10)
+@pytest.mark.parametrize("end", [{"total": 200}, {"duration": 4, "warm_up": 0}])
+def test_one_slow_response_does_not_lower_the_rate(node: Node, end: dict[str, int]) -> None:
+    numbers = itertools.count(1)
+
+    def delay_the_last(response: Any) -> None:
+        if response.kvs and next(numbers) == 200:
+            time.sleep(3)
+
+    with lying_proxy(node.address, "Range", delay_the_last) as proxy:
+        figures = load(proxy, read_workload("range", count=5, rate=50, **end)).operations[ALL]
+    assert figures.count == 200 and figures.latency(100) > 3
+    assert figures.rate > 40
+
+
+@pytest.mark.slow(seconds=10)
+def test_a_request_that_timed_out_is_in_the_percentiles(node: Node) -> None:
+    ended = threading.Event()
+    with lying_proxy(node.address, "Put", lambda _: ended.wait(60)) as proxy, Sandbox(
+            target := Target("test", [proxy], 60)) as sandbox:
+        sandbox.target = replace(target, timeout=2)
+        figures = sandbox.run(read_workload("put", preload=False, total=3)).operations[ALL]
+        ended.set()
+    assert (figures.count, figures.errors) == (0, {"timed out": 3}) and figures.latency(50) >= 2
+
+
+def test_kept_keys_serve_the_next_run(node: Node, client: Client) -> None:
+    def sandbox() -> Sandbox:
+        return Sandbox(Target("test", [url(node)], 60), parent="/kept/", verify=True, keep=True)
+
+    def records(operation: dict[str, Any], **fields: Any) -> Workload:
+        return build_workload({"keys": {"a": {"count": 250}}, "operations": {"x": operation},
+                               "total": 20, "clients": 1, **fields})
+
+    with sandbox() as first, sandbox() as beside:
+        assert beside.prefix != first.prefix
+        assert not errors(first.run(records({"kind": "put", "distribution": "new"})))
+    assert f"del --prefix {first.prefix}" in first.leftover
+    stored = client.range("/kept/", prefix=True, count_only=True).count
+    with sandbox() as second:
+        before = second.revision()
+        turn = second.run(records({"kind": "list"}, total=1, seed=2))
+        assert second.revision() == before and turn.operations[ALL].keys == stored == 270
+        swaps = second.run(records({"kind": "swap"}))
+        assert not errors(turn) and not errors(swaps) and not swaps.conflicts
+    assert client.delete("/kept/", prefix=True).deleted == stored and not client.leases().leases
 
 
 def test_the_generator_says_when_it_was_the_limit(node: Node) -> None:
@@ -169,76 +234,6 @@ def test_only_the_flag_allows_a_compaction(node: Node, client: Client, allowed: 
         assert turn.operations["compact"].count == 1
     else:
         assert client.get("history", revision=first)
-
-
-@pytest.mark.parametrize("value_size", [10, 2100])
-@pytest.mark.parametrize("way", ["grpc", ETCD])
-def test_a_load_stops_before_the_quota(tmp_path: Path, way: str, value_size: int) -> None:
-    server = (Etcd if needs_etcd(way) else Node)(tmp_path, f"--quota-backend-bytes={16 * MIB}")
-    with server, Client(url(server), timeout=60) as client:
-        with pytest.raises(QuotaError):
-            load(url(server), read_workload("put"))
-        for _ in range(3):
-            turn = load(url(server), read_workload("bulk", value_size=value_size, duration=600))
-            assert turn.reached_quota and not errors(turn)
-        assert 4 * MIB < client.status().db_size_in_use < 0.8 * 16 * MIB
-
-
-def damage(records: Any) -> None:
-    for record in records:
-        record.value = record.value[:-1] + bytes([record.value[-1] ^ 1])
-
-
-def age(records: Any) -> None:
-    for record in records:
-        record.mod_revision -= 1
-
-
-def skip_second_version(response: Any) -> None:
-    for event in [event for event in response.events if event.kv.version == 2][:1]:
-        response.events.remove(event)
-
-
-@pytest.mark.slow(seconds=10)
-@pytest.mark.parametrize(("method", "lie", "complaint"), [
-    ("Range", lambda r: damage(r.kvs), "a value was never written to its key"),
-    ("Range", lambda r: age(r.kvs), "a value is stale"),
-    ("Range", lambda r: r.kvs and r.Clear(), "a key is missing"),
-    ("Range", lambda r: r.kvs.reverse(), "keys are out of order"),
-    ("Range", lambda r: r.more and r.kvs.pop(0), "the number of keys does not match the count"),
-    ("Watch", lambda r: damage(e.kv for e in r.events), "a value was never written to its key"),
-    ("Watch", lambda r: damage(e.prev_kv for e in r.events), "an event lacks its previous value"),
-    ("Watch", lambda r: r.events.extend(r.events[-1:]), "events are missing or repeated"),
-    ("Watch", skip_second_version, "events are missing or repeated"),
-])
-def test_verification_catches_a_lie(
-    node: Node, method: str, lie: Callable[[Any], object], complaint: str
-) -> None:
-    workload = build_workload({
-        "total": 30, "clients": 1, "conns": 1, "keys": {"a": {"count": 3}},
-        "operations": {"put": {"kind": "put", "among": 1}, "get": {"kind": "range"},
-                       "list": {"kind": "list", "limit": 2}},
-        "watchers": [{"prev_kv": True}]})
-    with lying_proxy(node.address, method, lie) as proxy:
-        turn = load(proxy, workload)
-    assert errors(turn) == {f"wrong: {complaint}"} and turn.is_wrong
-
-
-def age_header(response: Any) -> None:
-    response.header.revision -= 1
-
-
-@pytest.mark.parametrize(("name", "lie", "complaint"), [
-    ("list", age_header, "a read is older than an acknowledged write"),
-    ("range", lambda r: age(r.kvs), "a value is stale"),
-    ("range", lambda r: r.kvs and r.Clear(), "a key is missing"),
-])
-def test_verification_catches_a_stale_read_of_several_keys(
-    node: Node, name: str, lie: Callable[[Any], object], complaint: str
-) -> None:
-    with lying_proxy(node.address, "Range", lie) as proxy:
-        turn = load(proxy, read_workload(name, count=3, limit=5, total=5, clients=1))
-    assert errors(turn) == {f"wrong: {complaint}"}
 
 
 @pytest.mark.slow

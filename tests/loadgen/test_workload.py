@@ -86,7 +86,14 @@ def test_a_plan_follows_the_rate_the_weights_and_zipfs_law() -> None:
     assert operation.mean() == pytest.approx(0.05, rel=0.1)
     counts = np.bincount(key)
     assert len(counts) == 1000
-    assert counts[0] / counts[9] == pytest.approx(10**0.99, rel=0.1)
+    assert counts[0] / counts[1] == pytest.approx(2**0.99, rel=0.1)
+
+
+@pytest.mark.parametrize("count", [10_000, 100_000, 10_000_000])
+def test_the_ten_hottest_keys_get_the_share_that_ycsb_gives_them(count: int) -> None:
+    keys = drawn("ycsb-c", count=count)[2]
+    assert np.sort(np.unique(keys, return_counts=True)[1])[-10:].sum() / len(keys) == pytest.approx(
+        0.12, abs=0.005)
 
 
 def test_the_seed_decides_the_plan() -> None:

@@ -10,16 +10,18 @@ cdef struct Record:
     kv_slice value
     int64_t revision
     int64_t version
+    int64_t lease
 
 
 cdef inline Record decode_record(kv_slice key_value) noexcept:
-    cdef Record record = Record(kv_slice(NULL, 0), kv_slice(NULL, 0), 0, 0)
+    cdef Record record = Record(kv_slice(NULL, 0), kv_slice(NULL, 0), 0, 0, 0)
     cdef Fields f = fields_of(key_value.p, key_value.n)
     while next_field(&f):
         read_bytes(&f, 1, &record.key)
         read_int(&f, 3, &record.revision)
         read_int(&f, 4, &record.version)
         read_bytes(&f, 5, &record.value)
+        read_int(&f, 6, &record.lease)
     return record
 
 
@@ -55,23 +57,33 @@ cdef inline uint64_t scatter(uint64_t x) noexcept:
     return x ^ x >> 29
 
 
+# Counts keys. A write that failed never ends, because it may still be executed.
+cdef struct Writes:
+    int64_t sent
+    int64_t ended
+
+
 cdef class KeySet:
     cdef readonly bytes prefix
     cdef readonly bytes end
     cdef readonly size_t key_bytes
     cdef readonly list leases
+    cdef readonly dict renewed         # by lease: when its last verified renewal was planned
     cdef readonly int64_t created      # keys that the load has created
+    cdef readonly int64_t live         # keys whose latest acknowledged change is a put
     cdef int64_t count                 # keys with a lower index are tracked
     cdef int64_t next_new              # the first index that was never used
     cdef int64_t newest                # the highest index that was written
     cdef int64_t revision              # of the latest acknowledged change
     cdef int64_t changes               # acknowledged puts and deletes
     cdef int64_t uncertain             # puts and deletes that failed, and may have been executed
-    cdef uint64_t checksum             # of the keys and revisions of `changes`
+    cdef uint64_t checksum             # of `changes`
     cdef bint verify
-    cdef bint shrinks                  # a delete was sent
+    cdef int64_t versions              # acknowledged puts
+    cdef Writes puts, deletes
     cdef int64_t[::1] revisions        # of each key's latest change; negative for a delete
     cdef int64_t[::1] stamps           # of each key's latest value
+    cdef int64_t[::1] compared         # by each key's latest change; -1 if it had no condition
     cdef bytearray text
     cdef bytes noise
     cdef size_t value_min
@@ -79,8 +91,12 @@ cdef class KeySet:
 
     cdef kv_slice key(self, int64_t index)
     cdef uint64_t id_of(self, kv_slice key) noexcept
+    cdef int64_t index_of(self, kv_slice key) except -2
     cdef int64_t stamp_of(self, kv_slice value) noexcept
     cdef int64_t revision_of(self, int64_t index) noexcept
     cdef int encode_put(self, kv_buf *out, int64_t index, int64_t stamp, uint64_t random) except -1
-    cdef void on_change(self, int64_t index, int64_t revision, int64_t stamp) noexcept
+    cdef uint64_t mark(self, uint64_t id, int64_t revision, int64_t stamp) noexcept
+    cdef void on_change(
+        self, int64_t index, int64_t revision, int64_t stamp, int64_t compared) noexcept
     cdef bint is_intact(self, Record record) except -1
+    cdef str check_record(self, Record record, int64_t revision, bint keys_only)

@@ -1,3 +1,4 @@
+from collections.abc import Iterable
 from typing import Final
 
 class KeySet:
@@ -5,9 +6,12 @@ class KeySet:
     end: Final[bytes]
     key_bytes: Final[int]
     leases: Final[list[int]]
+    renewed: Final[dict[int, int]]
     created: Final[int]
+    live: Final[int]
     def __init__(
-        self, prefix: bytes, count: int, key_size: int, value_sizes: tuple[int, int], seed: int,
-        verify: bool,
+        self, prefix: bytes, count: int, key_size: int, value_sizes: tuple[int, int], verify: bool
     ) -> None: ...
-    def parts(self, keys_max: int) -> list[bytes]: ...
+    def parts(self, count: int, keys_max: int) -> list[bytes]: ...
+    def adopt(self, responses: Iterable[bytes]) -> bool: ...
+    def check_all(self, responses: Iterable[bytes]) -> str | None: ...

@@ -11,11 +11,13 @@ copy, and a watcher can tell how late it is.
 Only the first `count` keys are tracked, so memory does not grow while a load adds keys.
 """
 
-from libc.stdint cimport uint8_t
+from libc.stdint cimport INT64_MAX, uint8_t
 from libc.string cimport memcmp
 
-from kvnode._core.bytes.buf cimport kv_load_u64, kv_put_bytes, kv_put_u8, kv_put_varint
-from kvnode._core.bytes.protobuf_fields cimport put_bytes_field, put_int_field
+from kvnode._core.bytes.buf cimport (
+    kv_load_u64, kv_put_bytes, kv_put_u8, kv_put_varint, kv_slice_cmp,
+)
+from kvnode._core.bytes.protobuf_fields cimport next_repeated, put_bytes_field, put_int_field
 
 import numpy as np
 
@@ -33,28 +35,77 @@ cdef inline size_t noise_offset(uint64_t id, int64_t stamp, size_t size) noexcep
     return scatter(scatter(id + size) + stamp) % NOISE_OFFSETS
 
 
+cdef inline uint64_t unscatter(uint64_t x) noexcept:
+    """The inverse of `scatter`."""
+    x = (x ^ x >> 29 ^ x >> 58) * 0xF1DE83E19937733DULL
+    return (x ^ x >> 32) * 0xF1DE83E19937733DULL - 1
+
+
 cdef class KeySet:
     """The keys under `prefix`, which ends with a slash. Sizes are in bytes."""
 
-    def __init__(self, bytes prefix, count, key_size, value_sizes, seed, verify):
+    def __init__(self, bytes prefix, count, key_size, value_sizes, verify):
         self.prefix = prefix
         self.end = prefix.removesuffix(b"/") + b"0"
         self.text = bytearray(prefix + b"ns-000/web-" + bytes(ID_DIGITS)).ljust(key_size, b"x")
         self.key_bytes = len(self.text)
         self.count = self.next_new = count
         self.value_min, self.value_max = value_sizes
-        self.noise = np.random.default_rng(seed).bytes(NOISE_OFFSETS + self.value_max)
+        self.noise = np.random.default_rng(0).bytes(NOISE_OFFSETS + self.value_max)
         self.revisions = np.zeros(count, np.int64)
         self.stamps = np.zeros(count if verify else 0, np.int64)
+        self.compared = np.zeros(count if verify else 0, np.int64)
         self.verify = verify
         self.leases = []
+        self.renewed = {}
 
-    def parts(self, keys_max):
-        """Returns prefixes that cover the set, with about `keys_max` keys or fewer in each."""
+    def parts(self, count, keys_max):
+        """Returns prefixes that divide `count` keys, with about `keys_max` or fewer in each."""
         for digits in range(4):
-            if self.created <= keys_max * 10**digits:
+            if count <= keys_max * 10**digits:
                 break
         return sorted({self.prefix + b"ns-" + (b"%03d" % n)[:digits] for n in range(1000)})
+
+    def adopt(self, responses):
+        """Takes over an earlier run's keys from RangeResponses. Returns whether none is missing."""
+        cdef Fields f
+        cdef Record record
+        cdef int64_t index
+        for response in responses:
+            f = fields_of(<bytes?> response, len(response))
+            while next_repeated(&f, 2):
+                record = decode_record(f.data)
+                index = self.index_of(record.key)
+                if index >= 0:
+                    self.on_change(index, record.revision, self.stamp_of(record.value) or 1, -1)
+                    self.versions += record.version - 1
+                    self.live += index >= self.count
+                    self.next_new = max(self.next_new, index + 1)
+        return bool(np.all(self.revisions))
+
+    def check_all(self, responses):
+        """Compares RangeResponses that cover the set with the acknowledged writes, after a load.
+
+        Returns what is wrong, or None.
+        """
+        cdef Fields f
+        cdef Record record
+        cdef int64_t count = 0, versions = 0, open_puts = self.puts.sent - self.puts.ended
+        for response in responses:
+            f = fields_of(<bytes?> response, len(response))
+            while next_repeated(&f, 2):
+                record = decode_record(f.data)
+                if problem := self.check_record(record, INT64_MAX, False):
+                    return problem
+                count += 1
+                versions += record.version
+        if count < self.live - (self.deletes.sent - self.deletes.ended):
+            return "a key is missing"
+        if count > self.live + open_puts:
+            return "there are too many keys"
+        # A key's version counts its puts, so this also finds those that were overwritten.
+        if not self.deletes.sent and not 0 <= versions - self.versions <= open_puts:
+            return "puts were lost, or executed twice"
 
     cdef kv_slice key(self, int64_t index):
         """Returns a key, which is valid until the next call."""
@@ -76,6 +127,11 @@ cdef class KeySet:
             for i in range(at, at + ID_DIGITS):
                 id = id << 4 | (key.p[i] - c"0" if key.p[i] <= c"9" else key.p[i] - c"a" + 10)
         return id
+
+    cdef int64_t index_of(self, kv_slice key) except -2:
+        """Returns -1 if the key is not one of this set."""
+        cdef int64_t index = unscatter(self.id_of(key))
+        return -1 if index < 0 or kv_slice_cmp(key, self.key(index)) else index
 
     cdef int64_t stamp_of(self, kv_slice value) noexcept:
         """Returns 0 if the value is too short for a stamp."""
@@ -101,17 +157,27 @@ cdef class KeySet:
         if self.leases:
             put_int_field(out, 0x18, self.leases[index % len(self.leases)])
 
-    cdef void on_change(self, int64_t index, int64_t revision, int64_t stamp) noexcept:
+    cdef uint64_t mark(self, uint64_t id, int64_t revision, int64_t stamp) noexcept:
+        """Returns what a change adds to a checksum. `stamp` is 0 for a delete."""
+        return scatter(scatter(id + revision) + (stamp if self.value_min >= STAMP_BYTES
+                                                 else stamp != 0))
+
+    cdef void on_change(
+        self, int64_t index, int64_t revision, int64_t stamp, int64_t compared
+    ) noexcept:
         """Records an acknowledged put, or a delete if `stamp` is 0."""
         self.changes += 1
-        self.checksum += scatter(scatter(index) + revision)
+        self.versions += stamp != 0
+        self.checksum += self.mark(scatter(index), revision, stamp)
         self.revision = max(self.revision, revision)
         self.newest = max(self.newest, index)
         self.created += index >= self.count or self.revisions[index] == 0
         if index < self.count and revision > abs(self.revisions[index]):
+            self.live += (stamp != 0) - (self.revisions[index] > 0)
             self.revisions[index] = revision if stamp else -revision
             if self.verify:
                 self.stamps[index] = stamp
+                self.compared[index] = compared
 
     cdef bint is_intact(self, Record record) except -1:
         """Returns whether the value is one that `encode_put` makes for this key."""
@@ -122,3 +188,23 @@ cdef class KeySet:
             return False
         noise += noise_offset(self.id_of(record.key), self.stamp_of(value), value.n)
         return value.n == 0 or memcmp(value.p + skip, noise, value.n - skip) == 0
+
+    cdef str check_record(self, Record record, int64_t revision, bint keys_only):
+        """Returns what is wrong with a record that was read at `revision`, or None."""
+        cdef int64_t index = self.index_of(record.key), stamp = self.stamp_of(record.value)
+        if not 0 <= index < self.next_new:
+            return "a key was never written"
+        if not keys_only and not self.is_intact(record):
+            return "a value was never written to its key"
+        if record.lease != (self.leases[index % len(self.leases)] if self.leases else 0):
+            return "a key has the wrong lease"
+        if record.revision > revision:
+            return "a value is newer than its response or list"
+        if index >= self.count:
+            return None
+        cdef int64_t known = self.revisions[index]
+        if record.revision < abs(known) <= revision or record.revision == -known or (
+                record.revision == known and stamp and stamp != self.stamps[index]):
+            return "a value is stale"
+        if record.revision > abs(known) and self.puts.sent == self.puts.ended:
+            return "a key has a revision that no put had"

@@ -3,7 +3,7 @@
 from libc.stdint cimport int64_t, uint64_t
 
 from kvnode._core.bytes.buf cimport kv_buf, kv_slice
-from kvnode._core.loadgen.key_set cimport KeySet, Record
+from kvnode._core.loadgen.key_set cimport KeySet, Writes
 
 # In the order of KINDS.
 cdef enum Action:
@@ -16,6 +16,8 @@ cdef enum Outcome:
     NEXT_STEP                  # the operation needs another request
     CONFLICT                   # the key had changed, so the request must be sent again
     WRONG                      # `problem` says why
+    FAILED
+    NO_WORK                    # it is neither a sample nor an error
 
 
 cdef class Template:
@@ -30,6 +32,7 @@ cdef class Template:
     cdef int64_t limit_min
     cdef int64_t limit_max
     cdef int64_t compact_at
+    cdef int64_t begun                 # verified requests so far
     cdef kv_buf body
     cdef kv_buf part
 
@@ -42,9 +45,14 @@ cdef class Request:
     cdef int64_t index                 # of its first key
     cdef uint64_t random
     cdef int64_t key_count             # keys written or returned
-    cdef int64_t revision              # to compare with, to list or compact at, or to see at least
+    cdef int64_t revision              # to compare with, or to list or compact at
+    cdef int64_t known                 # the first key's revision when it began
     cdef int64_t acknowledged          # the revision of the set's latest change when it began
-    cdef int64_t count                 # keys that the range must have, or still has
+    cdef int64_t count                 # keys that the list still has
+    cdef int64_t count_min             # the set's keys, before `deletes.sent` is subtracted
+    cdef int64_t count_max             # the set's keys, before `puts.sent` is added
+    cdef bint probes                   # it includes a request that the server must refuse
+    cdef bint probing                  # this is that request
     cdef int64_t lease
     cdef bytes start                   # of the range, or None for a single key
     cdef int kind                      # of the encoded request
@@ -57,8 +65,13 @@ cdef class Request:
     cdef int encode_range(self, kv_buf *body) except -1
     cdef int64_t limit(self) noexcept
     cdef int on_response(self, bytes response) except -1
-    cdef void on_error(self) noexcept
+    cdef int on_error(self, bytes text) except -1
+    cdef int wrong(self, str problem) except -1
+    cdef Writes *writes(self) noexcept
+    cdef int on_lease(self, kv_slice response) except -1
     cdef int on_write(self, kv_slice response) except -1
     cdef int on_range(self, kv_slice response) except -1
-    cdef str check_range(self, kv_slice response)
-    cdef str check_key(self, Record record)
+    cdef str check_write(self, kv_slice response)
+    cdef bint broke_comparison(self, int64_t revision) noexcept
+    cdef str check_range(self, kv_slice response, int64_t revision, int64_t returned)
+    cdef str check_count(self, kv_slice response, int64_t returned)

@@ -3,6 +3,7 @@ from typing import Any
 from kvnode._core.loadgen.key_set import KeySet
 
 KINDS: tuple[str, ...]
+LEASE_SECONDS: int
 
 def overhead_bytes(keys: KeySet) -> int: ...
 

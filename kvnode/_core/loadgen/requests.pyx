@@ -2,6 +2,9 @@
 
 The bytes are etcd's messages (proto/rpc.proto), which both protocols carry. Caller: send_loop.
 docs/load-testing.md describes the kinds.
+
+A server that never refuses anything would pass all checks of its responses. So with verification,
+some operations include a *probe*: a request that the server must refuse.
 """
 
 from libc.stdint cimport uint8_t
@@ -13,17 +16,24 @@ from kvnode._core.bytes.protobuf_fields cimport (
     Fields, bytes_field_size, fields_of, next_repeated, put_bytes_field, put_int_field,
     put_message_field,
 )
-from kvnode._core.loadgen.key_set cimport bytes_at, decode_record, header_revision, int_at, whole
+from kvnode._core.loadgen.key_set cimport (
+    Record, bytes_at, decode_record, header_revision, int_at, whole,
+)
 from kvnode._core.shared.codes cimport (
     KIND_COMPACT, KIND_LEASE_GRANT, KIND_LEASE_KEEP_ALIVE, KIND_LEASE_REVOKE, KIND_PUT, KIND_RANGE,
     KIND_TXN,
 )
 
+from kvnode.base.codes import STATUS, Code
+
+LEASE_SECONDS = 7 * 24 * 3600       # of the leases of a key set
 KINDS = ("put", "batch", "swap", "delete", "read-modify-write", "range", "list", "count",
          "keep-alive", "grant", "compact")
 
 cdef enum:
     GRANT_SECONDS = 60
+    PROBE_PERIOD = 256         # two requests of so many probe, which is too few to move p99
+    NO_REVISION = 1            # no key has it, because an empty store starts there
     COMPARE_MOD = 2
     # The tags of TxnRequest and RequestOp.
     COMPARE = 0x0A
@@ -32,6 +42,9 @@ cdef enum:
     OP_RANGE = 0x0A
     OP_PUT = 0x12
     OP_DELETE = 0x1A
+
+cdef bytes COMPACTED = STATUS[Code.COMPACTED][1].encode()
+cdef bytes LEASE_NOT_FOUND = STATUS[Code.LEASE_NOT_FOUND][1].encode()
 
 
 cpdef int64_t overhead_bytes(KeySet keys) noexcept:
@@ -84,26 +97,37 @@ cdef class Request:
             keys.next_new += self.key_count
         elif template.latest_keys:
             index = max(keys.newest - index, 0)
+            self.key_count = min(self.key_count, keys.next_new - index)
         else:
             self.key_count = min(self.key_count, keys.count - index)
         self.index = index
         self.start = None
-        self.revision = self.count = 0
+        self.revision = self.count = self.known = 0
+        self.probes = self.probing = False
         self.acknowledged = keys.revision
         if self.action == LIST or self.action == COUNT:
             self.start = keys.prefix
-            self.count = keys.created
+            self.count_min = keys.live + keys.deletes.ended
+            self.count_max = keys.live - keys.puts.ended
         elif template.limit_max:
             key = keys.key(index)
             self.start = key.p[:key.n]
-            self.revision = keys.revision_of(index)
         elif self.action == COMPACT:
             # Like Kubernetes, keep the history of one interval.
             self.revision, template.compact_at = template.compact_at, keys.revision
         elif self.action == KEEP_ALIVE:
             self.lease = keys.leases[index % len(keys.leases)]
-        elif keys.verify or self.action == SWAP or self.action == DELETE:
+        elif self.action == SWAP or self.action == DELETE:
             self.revision = keys.revision_of(index)
+        if not keys.verify:
+            return 0
+        self.known = keys.revision_of(index)
+        self.probes = template.begun % PROBE_PERIOD < 2
+        template.begun += 1
+        if self.probes and self.action in (SWAP, DELETE):
+            # One probe compares with an older revision, and the other claims that the key is new.
+            self.probing = True
+            self.revision = (self.known - 1) * (template.begun % 2) if self.known else NO_REVISION
 
     cdef bytes encode(self):
         """Returns the next request, and sets `kind` and `stored_bytes`."""
@@ -118,6 +142,10 @@ cdef class Request:
         elif self.action in (READ_MODIFY_WRITE, RANGE, LIST, COUNT):
             self.kind = KIND_RANGE
             self.encode_range(body)
+        elif self.action == COMPACT and self.probing:
+            self.kind = KIND_RANGE
+            put_bytes_field(body, 0x0A, whole(self.keys.prefix))
+            put_int_field(body, 0x20, self.revision - 1)
         elif self.action == COMPACT:
             self.kind = KIND_COMPACT
             put_int_field(body, 0x08, self.revision)
@@ -132,6 +160,7 @@ cdef class Request:
             raise MemoryError
         self.stored_bytes = 0
         if self.kind == KIND_PUT or self.kind == KIND_TXN:
+            self.writes().sent += self.key_count
             self.stored_bytes = body.n + self.key_count * overhead_bytes(self.keys)
             if not self.keys.revision_of(self.index):       # a new key is deleted in the end
                 self.stored_bytes += self.key_count * overhead_bytes(self.keys)
@@ -147,7 +176,6 @@ cdef class Request:
             put_message_field(body, COMPARE, part.p, part.n)
             kv_buf_clear(part)
         if self.action == DELETE:
-            self.keys.shrinks = True
             put_bytes_field(part, 0x0A, self.keys.key(self.index))
             move_operation(body, THEN, OP_DELETE, part)
         else:
@@ -174,37 +202,83 @@ cdef class Request:
         cdef int64_t least = self.template.limit_min
         return least + self.random % (self.template.limit_max - least + 1)
 
+    # --- responses --------------------------------------------------------------------------------
+
     cdef int on_response(self, bytes response) except -1:
         """Returns an Outcome."""
         if self.stored_bytes:
             return self.on_write(whole(response))
-        if self.kind == KIND_RANGE:
+        if self.action in (READ_MODIFY_WRITE, RANGE, LIST, COUNT):
             return self.on_range(whole(response))
         self.key_count = 0
-        if self.action == GRANT:
-            self.action = REVOKE
-            self.lease = int_at(whole(response), 2)
-            return NEXT_STEP
-        if self.action == KEEP_ALIVE and int_at(whole(response), 3) <= 0:
-            self.problem = "a lease ended early"
-            return WRONG
-        return DONE
+        if self.action != COMPACT:
+            return self.on_lease(whole(response))
+        if self.probing:
+            return self.wrong("a compacted revision can still be read")
+        self.probing = self.keys.verify and self.revision > 1
+        return NEXT_STEP if self.probing else DONE
 
-    cdef void on_error(self) noexcept:
+    cdef int on_error(self, bytes text) except -1:
+        """Returns an Outcome."""
         if self.stored_bytes:
             self.keys.uncertain += self.key_count
+        elif self.action == COMPACT and text == COMPACTED:
+            return DONE if self.probing else NO_WORK
+        elif self.action == REVOKE and text == LEASE_NOT_FOUND and self.keys.verify:
+            return DONE if self.probing else self.wrong("a lease that was granted does not exist")
+        return FAILED
+
+    cdef int wrong(self, str problem) except -1:
+        self.problem = problem
+        return WRONG
+
+    cdef Writes *writes(self) noexcept:
+        return &self.keys.deletes if self.action == DELETE else &self.keys.puts
+
+    cdef int on_lease(self, kv_slice response) except -1:
+        cdef int64_t lease = int_at(response, 2), seconds = int_at(response, 3)
+        if self.action == GRANT:
+            if self.keys.verify and (not lease or seconds < GRANT_SECONDS):
+                return self.wrong("a new lease has no ID, or too little time")
+            self.action = REVOKE
+            self.lease = lease
+            return NEXT_STEP
+        if self.action == REVOKE:
+            if self.probing:
+                return self.wrong("a lease that was revoked still exists")
+            self.probing = self.probes
+            return NEXT_STEP if self.probing else DONE
+        if seconds <= 0:
+            return self.wrong("a lease ended early")
+        if self.keys.verify:
+            if lease != self.lease or seconds != LEASE_SECONDS:
+                return self.wrong("a renewal has the wrong ID or time")
+            self.keys.renewed[lease] = self.planned
+        return DONE
 
     cdef int on_write(self, kv_slice response) except -1:
+        cdef KeySet keys = self.keys
         cdef int64_t index, revision = header_revision(response)
+        cdef bint compares = self.action in (SWAP, DELETE), probed = self.probing
         cdef kv_slice otherwise
-        if self.action in (SWAP, DELETE) and not int_at(response, 2):
+        if keys.verify and (problem := self.check_write(response)):
+            keys.uncertain += self.key_count
+            return self.wrong(problem)
+        self.probing = False
+        if compares and not int_at(response, 2):
+            self.writes().ended += self.key_count
             otherwise = bytes_at(bytes_at(response, 3), 1)
             self.revision = decode_record(bytes_at(otherwise, 2)).revision
-            return CONFLICT
+            return NEXT_STEP if probed else CONFLICT
+        # The effect of a second write to a key that is not tracked is unknown, so it never ends.
+        if self.index + self.key_count <= keys.count or self.template.new_keys:
+            self.writes().ended += self.key_count
         if self.action == DELETE and not self.revision:
             self.key_count = 0                      # the key did not exist
+        keys.live += self.key_count if self.template.new_keys else 0
         for index in range(self.index, self.index + self.key_count):
-            self.keys.on_change(index, revision, 0 if self.action == DELETE else self.planned)
+            keys.on_change(index, revision, 0 if self.action == DELETE else self.planned,
+                           self.revision if compares and index == self.index else -1)
         return DONE
 
     cdef int on_range(self, kv_slice response) except -1:
@@ -214,10 +288,9 @@ cdef class Request:
         while next_repeated(&f, 2):
             self.key_count += 1
             last = f.data
-        if self.keys.verify:
-            self.problem = self.check_range(response)
-            if self.problem is not None:
-                return WRONG
+        if self.keys.verify and (
+                problem := self.check_range(response, header_revision(response), self.key_count)):
+            return self.wrong(problem)
         if self.action == READ_MODIFY_WRITE:
             self.action = PUT
             self.key_count = 1
@@ -230,46 +303,96 @@ cdef class Request:
             return NEXT_PAGE
         return DONE
 
-    cdef str check_range(self, kv_slice response):
-        """Returns what is wrong with the records, count or revision of a response, or None."""
+    # --- checks: each returns what is wrong, or None ----------------------------------------------
+
+    cdef str check_write(self, kv_slice response):
         cdef Fields f = fields_of(response.p, response.n)
-        cdef Record record
-        cdef kv_slice previous = whole(self.keys.prefix)
-        cdef int64_t count = int_at(response, 4)
-        cdef bint later_page = self.action == LIST and self.revision
+        cdef int64_t results = 0, revision = header_revision(response)
+        cdef bint succeeded = self.action == PUT or int_at(response, 2)
+        cdef int tag = OP_RANGE if not succeeded else OP_DELETE if self.action == DELETE else OP_PUT
+        cdef kv_slice result = kv_slice(NULL, 0)
+        if self.action != PUT:
+            while next_repeated(&f, 3):
+                result = bytes_at(f.data, tag >> 3)     # ResponseOp has the tags of RequestOp
+                results += result.p != NULL
+            if results != (self.key_count if succeeded else 1) or (
+                    self.action == BATCH and not succeeded):
+                return "a transaction's results do not match its operations"
+        if not succeeded:
+            if decode_record(bytes_at(result, 2)).revision == self.revision:
+                return "a comparison failed although it was true"
+            return self.check_range(result, revision, bytes_at(result, 2).p != NULL)
+        if self.broke_comparison(revision):
+            return "a comparison succeeded although it was false"
+        if self.action == DELETE and int_at(result, 2) != (self.revision != 0):
+            return "a delete reports the wrong number of keys"
+        if revision < self.acknowledged + (self.action != DELETE or self.revision != 0):
+            return "a write is older than an acknowledged write"
+
+    cdef bint broke_comparison(self, int64_t revision) noexcept:
+        """Returns whether a key changed between a comparison's revision and its write.
+
+        Responses arrive in any order, so this write may be either of the two.
+        """
+        cdef KeySet keys = self.keys
+        cdef bint compares = self.action in (SWAP, DELETE)
+        cdef int64_t known, compared
+        if compares and self.revision == NO_REVISION:
+            return True
+        if self.index >= keys.count:
+            return False
+        known, compared = keys.revisions[self.index], keys.compared[self.index]
+        if abs(known) > revision:
+            if self.action == DELETE and not self.revision:
+                return False
+            return 0 < compared < revision or not (compared or keys.deletes.sent)
+        if compares and self.revision:
+            return abs(known) > self.revision
+        return compares and known > 0 and (
+            keys.deletes.sent - keys.deletes.ended == (self.action == DELETE))
+
+    cdef str check_range(self, kv_slice response, int64_t revision, int64_t returned):
+        """Checks a RangeResponse with `returned` keys. `revision` is that of the header."""
+        cdef KeySet keys = self.keys
+        cdef Fields f = fields_of(response.p, response.n)
+        cdef Record record = decode_record(bytes_at(response, 2))
+        cdef kv_slice previous = kv_slice(NULL, 0)
+        cdef bint fresh = not self.template.serializable
+        cdef int order
+        if problem := self.check_count(response, returned):
+            return problem
+        if self.action not in (LIST, COUNT):
+            order = kv_slice_cmp(record.key, keys.key(self.index))
+            if not returned or (order > 0 and self.start is not None):
+                if fresh and self.known and not keys.deletes.sent:
+                    return "a key is missing"
+            elif order or (self.start is None and returned > 1):
+                return "another key was returned"
+            elif fresh and record.revision < self.known:
+                return "a value is stale"
+        if fresh and revision < self.acknowledged:
+            return "a read is older than an acknowledged write"
+        if self.action == LIST:
+            revision = self.revision or revision
+            previous = kv_slice(self.start, len(self.start) - 1)    # the last page's last key
         while next_repeated(&f, 2):
             record = decode_record(f.data)
-            if not self.template.keys_only and not self.keys.is_intact(record):
-                return "a value was never written to its key"
+            if problem := keys.check_record(record, revision, self.template.keys_only):
+                return problem
             if kv_slice_cmp(record.key, previous) <= 0:
                 return "keys are out of order"
-            if later_page and record.revision > self.revision:
-                return "a page is newer than its list"
             previous = record.key
-        if self.action != COUNT and self.key_count != min(count, self.limit() or count):
-            return "the number of keys does not match the count"
-        if later_page and count != self.count:
-            return "the count changed between pages"
-        if count < self.count and not (self.keys.shrinks or self.template.serializable):
-            return "a key is missing"
-        if self.action in (RANGE, READ_MODIFY_WRITE):
-            problem = self.check_key(decode_record(bytes_at(response, 2)))
-            if problem is not None:
-                return problem
-        if header_revision(response) < self.acknowledged and not self.template.serializable:
-            return "a read is older than an acknowledged write"
 
-    cdef str check_key(self, Record record):
-        """Compares the first record with the writes that were acknowledged before it was read."""
+    cdef str check_count(self, kv_slice response, int64_t returned):
         cdef KeySet keys = self.keys
-        cdef int64_t stamp = keys.stamp_of(record.value)
-        cdef int64_t least = 0 if self.template.serializable else self.revision
-        cdef int order = kv_slice_cmp(record.key, keys.key(self.index))
-        if not record.revision or (order > 0 and self.start is not None):
-            return "a key is missing" if least and not keys.shrinks else None
-        if order or (self.start is None and self.key_count > 1):
-            return "another key was returned"
-        if record.revision < least or (
-                stamp and record.revision == keys.revision_of(self.index)
-                and stamp != keys.stamps[self.index]):
-            return "a value is stale"
+        cdef int64_t count = int_at(response, 4)
+        if self.action != COUNT and (returned != min(count, self.limit() or count)
+                                     or int_at(response, 3) != (count > returned)):
+            return "the number of keys does not match the count"
+        if self.action == LIST and self.revision:
+            return "the count changed between pages" if count != self.count else None
+        if self.action in (LIST, COUNT) and not self.template.serializable:
+            if count < self.count_min - keys.deletes.sent:
+                return "a key is missing"
+            if count > min(self.count_max + keys.puts.sent, keys.next_new):
+                return "there are too many keys"

@@ -5,9 +5,9 @@ request in flight. Without a rate, a client sends its next request as soon as it
 are nanoseconds of `clock_ns`. Caller: loadgen/turn, which runs the loop on a thread of its own.
 
 Invariants:
-  1. With a rate, latency counts from the planned time, however late the request is sent. A planned
-     request that is never sent is an error.
-  2. A request that fails is never sent again, and never becomes a sample.
+  1. With a rate, latency counts from the planned time, however late the request is sent. A request
+     that is planned after the warm-up, and never sent, is an error.
+  2. A request that fails is never sent again. If it got no response, its wait is a latency.
   3. No write is sent that would take `written_bytes` above `written_bytes_max`.
 """
 
@@ -17,14 +17,14 @@ from libc.stdlib cimport calloc, free
 from posix.time cimport CLOCK_MONOTONIC, clock_gettime, timespec
 
 from kvnode._core.loadgen.requests cimport (
-    COMPACT, CONFLICT, DONE, NEXT_PAGE, WRONG, Request, Template,
+    COMPACT, CONFLICT, DONE, FAILED, NEXT_PAGE, NO_WORK, WRONG, Request, Template,
 )
 from kvnode._core.loadgen.tally cimport Tally
 
 from collections import deque
 
 from kvnode._core.client.grpc_calls import MESSAGE
-from kvnode.base.codes import STATUS, Code, Kind
+from kvnode.base.codes import Kind
 from kvnode.base.errors import UnavailableError
 
 # Python's poll and epoll round a timeout up to milliseconds, which is more than a request takes.
@@ -54,6 +54,7 @@ cdef enum:
     GRACE_NS = 1000 * MS       # after the end, for requests that were planned before it
     GAP_NS = 500 * MS          # a time without any success that is worth reporting
     COMPACTION_TIMEOUTS = 30   # a compaction may take this many times as long as other requests
+    LATENCY_STEPS = 256        # unsent requests whose waits differ by less share one sample
     WARM_UP_PARTS = 5          # the warm-up ends early if it uses a fifth of the allowed bytes
 
 # The rows of a plan.
@@ -61,7 +62,7 @@ cdef enum:
     DUE, OPERATION, KEY, RANDOM
 
 cdef dict PATHS = {int(kind): kind.request.rpc.encode() for kind in Kind}
-cdef bytes ALREADY_COMPACTED = STATUS[Code.COMPACTED][1].encode()
+cdef str TIMED_OUT = "timed out"
 
 
 cpdef int64_t clock_ns() noexcept:
@@ -191,7 +192,8 @@ cdef class SendLoop:
                 self.step()
             self.sending = False
             self.end_gap()
-            self.count_unsent()
+            for source in self.sources:
+                self.count_unsent(source)
             self.finish_watches()
         finally:
             for link in self.links:
@@ -221,18 +223,26 @@ cdef class SendLoop:
     cdef void end_early(self) noexcept:
         self.end_ns = min(self.end_ns, clock_ns())
 
-    cdef int count_unsent(self) except -1:
-        cdef Source source
-        if self.stopped or self.full or not self.remaining:
-            return 0
-        unsent = [0] * len(self.templates)
-        for source in self.sources:
-            while source.rate and self.start + source.plan[<int> DUE, source.at] < self.end_ns:
-                unsent[source.plan[<int> OPERATION, source.at]] += 1
+    cdef int count_unsent(self, Source source) except -1:
+        """Each unsent request has waited at least until one of its clients was free."""
+        cdef int64_t first, planned = self.start + source.plan[<int> DUE, source.at]
+        # A load that was cut short had no time for the requests of its last moments.
+        cdef int64_t end = self.end_ns - (GRACE_NS if self.stopped or self.full else 0)
+        cdef int64_t until = min(self.now, max(
+            end + GRACE_NS, (<Client> source.idle[0]).idle_since))
+        while source.rate and self.remaining and planned < end:
+            first = planned
+            unsent = [0] * len(self.templates)
+            while self.remaining and planned < min(
+                    end, first + 1 + max(until - first, 0) // LATENCY_STEPS):
+                unsent[source.plan[<int> OPERATION, source.at]] += planned >= self.tally.start_ns
+                self.remaining -= 1
                 source.advance()
-        for number, count in enumerate(unsent):
-            if count:
-                self.tally.fail(number, self.now, "not sent: the load fell behind its rate", count)
+                planned = self.start + source.plan[<int> DUE, source.at]
+            for number, count in enumerate(unsent):
+                if count:
+                    self.tally.give_up(number, self.now, until - first,
+                                       "not sent: the load fell behind its rate", count)
 
     cdef int finish_watches(self) except -1:
         self.last_event = self.now
@@ -291,7 +301,7 @@ cdef class SendLoop:
                 endpoint = client.link.endpoint
                 for link in [client.link, *self.links[self.request_links:]]:
                     if link.fd >= 0 and link.endpoint == endpoint:
-                        link.drop("timed out")
+                        link.drop(TIMED_OUT)
                         self.take_events(link)
         for link in self.links:
             link.check()
@@ -377,7 +387,8 @@ cdef class SendLoop:
                 self.tally.start_ns = min(self.tally.start_ns, self.now)
         if link is None or link.calls.start(
                 PATHS[client.kind], client, body, link.metadata) is None:
-            self.tally.fail(client.template.number, self.now, "not sent: no connection")
+            self.tally.give_up(client.template.number, self.now, self.now - client.planned,
+                               "not sent: no connection")
             return self.release(client)
         self.written_bytes += client.stored_bytes
         client.link = link
@@ -410,15 +421,16 @@ cdef class SendLoop:
     cdef int on_response(self, Client client, int status, bytes payload) except -1:
         cdef int number = client.template.number
         self.answered_bytes += client.stored_bytes
-        if status and client.action == COMPACT and payload == ALREADY_COMPACTED:
-            return self.release(client)     # it had no work, so it is neither sample nor error
-        if status:
-            client.on_error()
-            self.tally.fail(
-                number, self.now, payload.decode("utf-8", "replace") or f"status {status}")
-            return self.release(client)
-        cdef int outcome = client.on_response(payload)
+        cdef int outcome = client.on_error(payload) if status else client.on_response(payload)
         cdef int64_t latency = self.now - client.planned
+        if outcome == FAILED:
+            text = payload.decode("utf-8", "replace") or f"status {status}"
+            if text == TIMED_OUT:
+                self.tally.give_up(number, self.now, latency, text)
+            else:
+                self.tally.fail(number, self.now, text)
+        if outcome == FAILED or outcome == NO_WORK:
+            return self.release(client)
         cdef bint measured = self.now >= self.tally.start_ns
         if client.action != COMPACT:
             self.end_gap()
@@ -436,7 +448,7 @@ cdef class SendLoop:
             self.conflicts += measured and outcome == CONFLICT
             return self.send(client)
         elif not (self.stopped or self.full):
-            self.tally.fail(number, self.now, "still in conflict when the load ended")
+            self.tally.give_up(number, self.now, latency, "still in conflict when the load ended")
         self.release(client)
         if self.in_flight == self.compactions:
             self.waiting_since = 0

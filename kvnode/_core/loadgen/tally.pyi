@@ -4,6 +4,7 @@ import numpy as np
 
 SAMPLE: np.dtype
 WRONG: str
+UNANSWERED: tuple[str, ...]
 
 class Tally:
     start_ns: Final[int]

@@ -13,14 +13,15 @@ cdef struct Sample:
     int64_t at_ns
     int64_t latency_ns         # negative if it is unknown
     int32_t operation
-    int32_t keys
+    int32_t keys               # -n stands for n requests that got no response
 
 SAMPLE = np.dtype([("at_ns", "i8"), ("latency_ns", "i8"), ("operation", "i4"), ("keys", "i4")])
 WRONG = "wrong: "
+UNANSWERED = ("timed out", "not sent", "still in conflict")     # how such errors start
 
 
 cdef class Tally:
-    """One sample for each success, and a count for each kind of error."""
+    """One sample for each success or long wait, and a count for each kind of error."""
 
     def __init__(self):
         self.start_ns = INT64_MAX
@@ -47,6 +48,14 @@ cdef class Tally:
         kind = operation, text
         if now >= self.start_ns:
             self.errors[kind] = self.errors.get(kind, 0) + count
+
+    cdef int give_up(
+        self, int operation, int64_t now, int64_t waited, str text, int32_t count=1
+    ) except -1:
+        """Records errors whose wait belongs in the latencies, because no response ended it."""
+        assert text.startswith(UNANSWERED)
+        self.succeed(operation, now, waited, -count)
+        self.fail(operation, now, text, count)
 
     cdef int wrong(self, int operation, str text) except -1:
         self.fail(operation, INT64_MAX, WRONG + text)

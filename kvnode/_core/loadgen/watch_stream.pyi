@@ -5,6 +5,8 @@ from kvnode._core.loadgen import native_calls
 from kvnode._core.loadgen.key_set import KeySet
 from kvnode._core.loadgen.tally import Tally
 
+INCOMPLETE: str
+
 class Watch:
     def __init__(self, keys: KeySet, revision: int) -> None: ...
 

@@ -7,14 +7,16 @@ show that without a record of the changes. Caller: send_loop.
 
 from libc.stdint cimport int64_t, uint64_t
 
-from kvnode._core.bytes.buf cimport kv_slice
+from kvnode._core.bytes.buf cimport kv_slice, kv_slice_cmp
 from kvnode._core.bytes.protobuf_fields cimport Fields, fields_of, next_repeated
 from kvnode._core.loadgen.key_set cimport (
-    KeySet, Record, bytes_at, decode_record, int_at, scatter, whole,
+    KeySet, Record, bytes_at, decode_record, int_at, whole,
 )
 from kvnode._core.loadgen.tally cimport Tally
 
 from kvnode.base.protobuf_wire import encode_fields
+
+INCOMPLETE = "events did not arrive"
 
 
 cdef class Watch:
@@ -36,6 +38,7 @@ cdef class WatchStream:
     cdef KeySet keys
     cdef Tally tally
     cdef dict watches          # by id
+    cdef list canceled
     cdef bint prev_kv
     cdef readonly bint is_open
     cdef readonly str error    # why a watch or the stream last ended
@@ -45,6 +48,7 @@ cdef class WatchStream:
         self.keys = keys
         self.tally = tally
         self.prev_kv = prev_kv
+        self.canceled = []
         self.watches = {id: Watch(keys, revision) for id in range(1, count + 1)}
 
     def open(self, call):
@@ -71,18 +75,28 @@ cdef class WatchStream:
         self.tally.fail(self.number, now, error)
 
     def on_message(self, bytes message, int64_t now):
-        cdef kv_slice reason, response = whole(message)
+        cdef kv_slice response = whole(message)
         id = int_at(response, 2)
         cdef Watch watch = self.watches.get(id)
         if bytes_at(response, 11).p != NULL and watch is not None:
             self.on_events(watch, response, now)
-        elif int_at(response, 4):                   # canceled
-            reason = bytes_at(response, 6)
-            self.error = reason.p[:reason.n].decode("utf-8", "replace") or "events were compacted"
-            self.tally.fail(self.number, now, self.error)
-            self.watches.pop(id, None)
+        elif int_at(response, 4):
+            self.on_cancel(id, response, now)
         elif watch is not None:
             watch.created = True
+
+    cdef int on_cancel(self, id, kv_slice response, int64_t now) except -1:
+        cdef kv_slice reason = bytes_at(response, 6)
+        cdef int64_t compacted = int_at(response, 5)
+        cdef Watch watch = self.watches.pop(id, None)
+        if watch is not None:
+            self.canceled.append(watch)
+        if reason.n or compacted > (watch.revision + 1 if watch else 0):
+            self.error = reason.p[:reason.n].decode("utf-8", "replace") or "events were compacted"
+            self.tally.fail(self.number, now, self.error)
+        else:
+            self.error = "a watch was canceled without a reason"
+            self.tally.wrong(self.number, self.error)
 
     cdef int on_events(self, Watch watch, kv_slice response, int64_t now) except -1:
         cdef Fields f = fields_of(response.p, response.n)
@@ -104,23 +118,25 @@ cdef class WatchStream:
         cdef bint deleted = int_at(event, 1)
         if record.revision < watch.revision:
             self.tally.wrong(self.number, "events are out of order")
-        if not deleted and not self.keys.is_intact(record):
+        if self.keys.index_of(record.key) < 0 or not (deleted or self.keys.is_intact(record)):
             self.tally.wrong(self.number, "a value was never written to its key")
         if self.prev_kv and record.version != 1 and not (
-                self.keys.is_intact(previous)
+                self.keys.is_intact(previous) and previous.revision < record.revision
+                and kv_slice_cmp(previous.key, record.key) == 0
                 and (deleted or previous.version == record.version - 1)):
             self.tally.wrong(self.number, "an event lacks its previous value")
         watch.revision = record.revision
-        watch.checksum += scatter(self.keys.id_of(record.key) + record.revision)
+        watch.checksum += self.keys.mark(self.keys.id_of(record.key), record.revision,
+                                         0 if deleted else self.keys.stamp_of(record.value) or 1)
 
     def finish(self, int64_t now):
         """Compares what each watch saw with the acknowledged changes."""
         cdef Watch watch
         cdef KeySet keys = self.keys
-        for watch in self.watches.values():
-            if not (keys.verify and self.is_open):
+        for watch in [*self.watches.values(), *self.canceled]:
+            if not (keys.verify and self.is_open) or watch in self.canceled:
                 if watch.changes < keys.changes:
-                    self.tally.fail(self.number, now, "events did not arrive")
+                    self.tally.fail(self.number, now, INCOMPLETE)
             elif not 0 <= watch.changes - keys.changes <= keys.uncertain or (
                     watch.changes == keys.changes and watch.checksum != keys.checksum):
-                self.tally.wrong(self.number, "events are missing or repeated")
+                self.tally.wrong(self.number, "events are missing, repeated or changed")

@@ -1,0 +1,37 @@
+"""Runs a verified load, for the tests in this folder."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+
+from kvnode.loadgen.results import Turn
+from kvnode.loadgen.sandbox import Sandbox
+from kvnode.loadgen.target import Target
+from kvnode.loadgen.turn import Observer
+from kvnode.loadgen.workload import Workload
+from tests.support.etcd import Etcd, find, why_missing
+from tests.support.node import Node
+
+ETCD = pytest.param("etcd", marks=pytest.mark.slow)
+
+
+def url(server: Node | Etcd, way: str = "grpc") -> str:
+    return server.endpoint if way == "native" else f"http://{server.address}"
+
+
+def needs_etcd(way: str) -> bool:
+    if way == "etcd" and find("etcd") is None:
+        pytest.skip(why_missing())
+    return way == "etcd"
+
+
+def load(urls: str, workload: Workload, observer: Observer | None = None, **more: Any) -> Turn:
+    with Sandbox(Target("test", urls.split(","), 60), observer, verify=True, **more) as sandbox:
+        return sandbox.run(workload)
+
+
+def errors(turn: Turn) -> set[str]:
+    return {text for figures in turn.operations.values() for text in figures.errors}.union(
+        turn.findings)
