@@ -5,22 +5,20 @@ The load uses one connection, with as many concurrent requests as etcdctl has cl
 
 from __future__ import annotations
 
+import asyncio
 import os
 import time
 from collections import Counter
 from collections.abc import Iterator
-from functools import partial
 from statistics import pstdev
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
-from kvnode.base.codes import Kind
 from kvnode.base.errors import KvnodeError
 from kvnode.cli.fault import EXIT_FEATURE, EXIT_INPUT, Fault
 from kvnode.cli.flags import Args, Flag, switch
 from kvnode.cli.printing import write_line
-from kvnode.cli.session import client_command, connect, credentials, endpoints, urls
-from kvnode.client.client import Client
-from kvnode.client.messages import put_request
+from kvnode.cli.session import client_command, connect_with, credentials, endpoints, urls
+from kvnode.client.async_client import AsyncClient
 
 _NAMES = {"small": "s", "medium": "m", "large": "l", "xLarge": "xl"}
 _CLEANUP_SECONDS = 30.0
@@ -33,6 +31,14 @@ class Load(NamedTuple):
 
     limit: int
     clients: int
+
+
+class Writes(NamedTuple):
+    """The seconds that each put took, the count of each error, and the seconds for all puts."""
+
+    took: list[float]
+    errors: dict[str, int]
+    seconds: float
 
 
 PERF = {"s": Load(150, 50), "m": Load(1000, 200), "l": Load(8000, 500), "xl": Load(15000, 1000)}
@@ -54,10 +60,15 @@ def _flags(name: str) -> tuple[Flag, ...]:
 def perf(args: Args) -> int:
     """Writes at a steady rate for a minute, and reports whether the cluster kept up."""
     load = _load(args, PERF)
-    with connect(args) as client:
-        _refuse_keys(args, client)
-        took, errors, seconds = _write(client, load, _paced_keys(args.prefix, load.limit), 1024)
-        _clean_up(args, client)
+
+    async def measure() -> Writes:
+        async with connect_with(AsyncClient, args) as client:
+            await _refuse_keys(args, client)
+            writes = await _write(client, load, _paced_keys(args.prefix, load.limit), 1024)
+            await _clean_up(args, client)
+        return writes
+
+    took, errors, seconds = asyncio.run(measure())
     rate = len(took) / seconds
     deviation = pstdev(took) if took else 0.0
     slowest = max(took, default=0.0)
@@ -81,18 +92,23 @@ def datascale(args: Args) -> int:
     """Writes many 1 KiB pairs, and reports how much memory the first endpoint's member used."""
     load = _load(args, DATASCALE)
     url = endpoints(args)[0]
-    with connect(args) as client:
-        _refuse_keys(args, client)
-        before = _memory_bytes(args, url)
-        write_line(f"Start data scale check for work load [{load.limit} key-value pairs, 1024 "
-                   f"bytes per key-value, {load.clients} concurrent clients].")
-        keys = (args.prefix.encode() + os.urandom(256) for _ in range(load.limit))
-        _, errors, _ = _write(client, load, keys, 512)
-        after = _memory_bytes(args, url)
-        _clean_up(args, client)
-    if not _no_errors(errors):
+
+    async def measure() -> tuple[Writes, float]:
+        async with connect_with(AsyncClient, args) as client:
+            await _refuse_keys(args, client)
+            before = _memory_bytes(args, url)
+            write_line(f"Start data scale check for work load [{load.limit} key-value pairs, 1024 "
+                       f"bytes per key-value, {load.clients} concurrent clients].")
+            keys = (args.prefix.encode() + os.urandom(256) for _ in range(load.limit))
+            writes = await _write(client, load, keys, 512)
+            used_bytes = _memory_bytes(args, url) - before
+            await _clean_up(args, client)
+        return writes, used_bytes
+
+    writes, used_bytes = asyncio.run(measure())
+    if not _no_errors(writes.errors):
         return 1
-    write_line(f"PASS: Approximate system memory used : {(after - before) / (1 << 20):.2f} MB.")
+    write_line(f"PASS: Approximate system memory used : {used_bytes / (1 << 20):.2f} MB.")
     return 0
 
 
@@ -106,8 +122,8 @@ def _load(args: Args, loads: dict[str, Load]) -> Load:
     return found
 
 
-def _refuse_keys(args: Args, client: Client) -> None:
-    if client.range(args.prefix, prefix=True, limit=1, keys_only=True).kvs:
+async def _refuse_keys(args: Args, client: AsyncClient) -> None:
+    if (await client.range(args.prefix, prefix=True, limit=1, keys_only=True)).kvs:
         raise Fault(f'prefix "{args.prefix}" has keys. Delete with `kvnode del --prefix '
                     f"{args.prefix}` first", EXIT_INPUT)
 
@@ -121,30 +137,32 @@ def _paced_keys(prefix: str, rate: int) -> Iterator[bytes | None]:
         yield prefix.encode() + os.urandom(128) if due else None
 
 
-def _write(
-    client: Client, load: Load, keys: Iterator[bytes | None], value_bytes: int
-) -> tuple[list[float], dict[str, int], float]:
-    """Puts all keys. Returns the seconds each put took, the error counts, and the total seconds."""
+async def _write(
+    client: AsyncClient, load: Load, keys: Iterator[bytes | None], value_bytes: int
+) -> Writes:
+    """Puts all keys, with at most `load.clients` requests open."""
     took: list[float] = []
     errors: Counter[str] = Counter()
+    idle_clients = asyncio.Semaphore(load.clients)
 
-    def done(sent_at: float, pending: Any) -> None:
-        took.append(time.monotonic() - sent_at)
-        if (error := pending.exception()) is not None:
+    async def put(key: bytes) -> None:
+        sent_at = time.monotonic()
+        try:
+            await client.put(key, bytes(value_bytes))
+        except KvnodeError as error:
             errors[str(error)] += 1
+        took.append(time.monotonic() - sent_at)
+        idle_clients.release()
 
-    started, sent = time.monotonic(), 0
-    for key in keys:
-        if key is None:
-            client.poll(0.001)
-            continue
-        on_done = partial(done, time.monotonic())
-        client.submit(Kind.PUT, put_request(key, bytes(value_bytes))).add_done_callback(on_done)
-        sent += 1
-        while sent - len(took) >= load.clients:
-            client.poll(1.0)
-    client.drain()
-    return took, errors, time.monotonic() - started
+    started = time.monotonic()
+    async with asyncio.TaskGroup() as puts:
+        for key in keys:
+            if key is None:
+                await asyncio.sleep(0.001)
+            else:
+                await idle_clients.acquire()
+                puts.create_task(put(key))
+    return Writes(took, errors, time.monotonic() - started)
 
 
 def _no_errors(errors: dict[str, int]) -> bool:
@@ -155,21 +173,22 @@ def _no_errors(errors: dict[str, int]) -> bool:
     return not errors
 
 
-def _clean_up(args: Args, client: Client) -> None:
+async def _clean_up(args: Args, client: AsyncClient) -> None:
     """Deletes the keys, then compacts and defragments if the flags request it."""
     try:
-        revision = client.delete(args.prefix, prefix=True, timeout=_CLEANUP_SECONDS).revision
+        deleted = await client.delete(args.prefix, prefix=True, timeout=_CLEANUP_SECONDS)
+        revision = deleted.revision
         if args.auto_compact:
             write_line(f"Compacting with revision {revision}")
-            client.compact(revision, physical=True, timeout=_CLEANUP_SECONDS)
+            await client.compact(revision, physical=True, timeout=_CLEANUP_SECONDS)
             write_line(f"Compacted with revision {revision}")
     except KvnodeError as error:
         write_line(f"FAIL: Cleanup failed during key deletion: ERROR({error})")
         return
     for url in endpoints(args) if args.auto_defrag else ():
         write_line(f'Defragmenting "{url}"')
-        with connect(args, url) as other:
-            other.defragment(timeout=_CLEANUP_SECONDS)
+        async with connect_with(AsyncClient, args, url) as other:
+            await other.defragment(timeout=_CLEANUP_SECONDS)
         write_line(f'Defragmented "{url}"')
 
 

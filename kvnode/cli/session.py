@@ -9,7 +9,7 @@ from __future__ import annotations
 import os
 from collections.abc import Callable
 from functools import partial
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, TypeVar
 
 from kvnode.base.errors import CallerError
 from kvnode.cli.fault import EXIT_ARGS, Fault
@@ -20,6 +20,7 @@ if TYPE_CHECKING:
     from kvnode.client.client import Client
     from kvnode.client.credentials import Credentials
 
+T = TypeVar("T")
 DEFAULT_ENDPOINT = "127.0.0.1:2379"
 COMMAND_SECONDS = 5.0
 
@@ -165,9 +166,16 @@ def connect(args: Args, only: str = "", timeout: float = COMMAND_SECONDS) -> Cli
     """Returns a client for all endpoints, or for `only`. --command-timeout overrides `timeout`."""
     from kvnode.client.client import Client
 
+    return connect_with(Client, args, only, timeout)
+
+
+def connect_with(
+    make: Callable[..., T], args: Args, only: str = "", timeout: float = COMMAND_SECONDS
+) -> T:
+    """Like `connect`. `make` is the class of the client."""
     user, password = login(args)
     try:
-        return Client(
+        return make(
             urls(args, only), command_timeout(args, timeout), name="kvnode-cli",
             credentials=credentials(args), token=flag(args, "auth_jwt_token", ""), user=user,
             password=password,

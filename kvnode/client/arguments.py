@@ -160,7 +160,6 @@ CHECKS: dict[str, Check] = {
     "Kind": _kind,
     "SupportsInt": lease_id,
     "Guard": _offering("condition", "a lock or a leadership"),
-    "Pending[bytes]": _offering("_outcome", "a result of submit()"),
     "Credentials": _credentials,
     "Condition": _instance(Condition, 'a condition, such as kvnode.version("a") == 0'),
     "Sequence[Operation]": _list_of(_instance(Operation, 'an operation, such as kvnode.get("a")')),

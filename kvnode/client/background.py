@@ -16,25 +16,21 @@ Invariants:
 from __future__ import annotations
 
 import asyncio
-import logging
 import os
 import warnings
 import weakref
 from collections import deque
 from collections.abc import Awaitable, Callable
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 from functools import partial
 from itertools import count
-from math import inf
 from sys import is_finalizing
 from threading import get_ident
-from time import monotonic
-from typing import Any, BinaryIO, Generic, Self, TypeVar
+from typing import Any, BinaryIO, Generic, TypeVar
 
 from kvnode._core.client.forks import current_process
 from kvnode.base.errors import CallerError, UncertainError
 from kvnode.client import threads
-from kvnode.client.arguments import public
 from kvnode.client.link import CLOSED
 from kvnode.client.threads import Job
 
@@ -134,19 +130,18 @@ class LoopThread:
             self.inbox.popleft()()
 
 
-@public
 class Pending(Generic[T]):
-    """A call that may still be running. Its methods behave like those of a concurrent Future."""
+    """A call that may still be running. One thread waits for it."""
 
-    __slots__ = ("_callbacks", "_outcome", "_thread")
+    __slots__ = ("_outcome", "_thread", "_wakeups")
 
     def __init__(self, thread: LoopThread) -> None:
         self._thread = thread
         self._outcome: tuple[Any, BaseException | None] | None = None
-        self._callbacks: list[Job] = []
+        self._wakeups: list[Job] = []
 
     def done(self) -> bool:
-        """Returns whether the call has a result or an error. Errors: none."""
+        """Returns whether the call has a result or an error."""
         stopped = self._thread.stopped or is_finalizing()
         if self._outcome is None and self._thread.process != current_process():
             self._outcome = None, UncertainError(
@@ -155,52 +150,21 @@ class Pending(Generic[T]):
             self._finish(None, self._thread.failure or CallerError(CLOSED))
         return self._outcome is not None
 
-    def result(self, timeout: float | None = None) -> T:
-        """Waits for the call and returns its result.
-
-        timeout: how many seconds to wait. None waits until the call ends.
-
-        Errors: the call's own error. TimeoutError if it is still running.
-        """
-        return self._result(timeout)
-
-    def exception(self, timeout: float | None = None) -> BaseException | None:
-        """Waits for the call and returns its error, or None if it succeeded.
-
-        timeout: how many seconds to wait. None waits until the call ends.
-
-        Errors: TimeoutError if it is still running.
-        """
-        return self._wait(timeout)[1]
-
-    def add_done_callback(self, callback: Callable[[Self], object]) -> None:
-        """Calls a function when the call has ended, or at once if it already has.
-
-        callback: it gets this object. It runs on the client's thread, so it must not block.
-
-        Errors: an exception in the callback is logged.
-        """
-        self._callbacks.append(partial(callback, self))
-        if self.done():
-            self._run_callbacks()
-
-    def _result(self, timeout: float | None = None) -> T:
-        result, error = self._outcome or self._wait(timeout)
+    def result(self) -> T:
+        """Waits for the call. Returns its result, or raises its error."""
+        result, error = self._outcome or self._wait()
         if error is not None:
             raise error
         return result  # type: ignore[no-any-return]
 
-    def _wait(self, timeout: float | None = None) -> tuple[Any, BaseException | None]:
+    def _wait(self) -> tuple[Any, BaseException | None]:
         if not self.done():
             _refuse_to_block(self._thread)
-            deadline = inf if timeout is None else monotonic() + timeout
             wait, wake = threads.new_wakeup()
-            self._callbacks.append(wake)
+            self._wakeups.append(wake)
             self._thread.wake()
             while not self.done():
-                if (left := deadline - monotonic()) <= 0:
-                    raise TimeoutError(f"the call is still running after {timeout:g} s")
-                wait(min(left, WAIT_SLICE_SECONDS))
+                wait(WAIT_SLICE_SECONDS)
         assert self._outcome is not None
         return self._outcome
 
@@ -217,19 +181,8 @@ class Pending(Generic[T]):
 
     def _finish(self, result: Any, error: BaseException | None) -> None:
         self._outcome = result, error
-        if self._callbacks:
-            self._run_callbacks()
-
-    def _run_callbacks(self) -> None:
-        while self._callbacks:
-            try:
-                callback = self._callbacks.pop(0)
-            except IndexError:      # another thread took the last one
-                return
-            try:
-                callback()
-            except Exception:
-                logging.getLogger("kvnode.client").exception("a callback failed")
+        with suppress(IndexError):      # nobody waits yet, or another thread has woken the caller
+            self._wakeups.pop()()
 
     async def _abandon(self, undo: Callable[[T], Awaitable[object]] | None) -> None:
         """Cancels the call. If it has succeeded anyway, `undo` gets its result."""
@@ -269,7 +222,7 @@ class Background:
         pending: Pending[T] = Pending(thread)
         try:
             thread.inbox.append(partial(pending._start, work))
-            return pending._result()
+            return pending.result()
         except BaseException as error:
             interrupted = pending._outcome is None or pending._outcome[1] is not error
             if interrupted and thread.process == current_process():

@@ -19,17 +19,15 @@ from kvnode._core.client.forks import current_process
 from kvnode.base.errors import CallerError
 from kvnode.client.arguments import argument_checker, public
 from kvnode.client.async_client import TIMEOUT_SECONDS, AsyncClient
-from kvnode.client.background import Background, Pending
+from kvnode.client.background import Background
 from kvnode.client.help_texts import same_help
 from kvnode.client.operations import Operations
-from kvnode.client.pipelining import Pipeline, SubmittedCall
 from kvnode.client.threads import in_thread
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Callable, Coroutine, Iterator, Sequence
     from typing import Any, Concatenate, NoReturn, ParamSpec, Self, TypeVar
 
-    from kvnode.base.codes import Kind
     from kvnode.client.blocking import Election, Lease, Lock, Mirror, Transaction, Watch
     from kvnode.client.credentials import Credentials, Token
     from kvnode.client.messages import Data
@@ -92,7 +90,6 @@ class Client:
             credentials=credentials, session=session, name=name)
         self.endpoints = self._async.endpoints
         self._background = Background(repr(self), self._async.close)
-        self._pipelines: dict[int, Pipeline] = {}       # by process
 
     def __repr__(self) -> str:
         return f"<kvnode.Client {','.join(one.url for one in self.endpoints)}>"
@@ -123,49 +120,6 @@ class Client:
 
     def __exit__(self, *_: object) -> None:
         self.close()
-
-    # --- pipelining -------------------------------------------------------------------------------
-
-    def submit(self, kind: Kind, body: bytes, timeout: float | None = None) -> Pending[bytes]:
-        """Queues an encoded request. Returns a future, whose result is the encoded response.
-
-        The queued requests are sent together when the program next waits for this client, for
-        example in `wait`, `drain` or `poll`.
-
-        Errors: CallerError if the client is closed. The future has the errors of `call`.
-        """
-        seconds = self._async.timeout if timeout is None else timeout
-        thread = self._background.thread()
-        pending: Pending[bytes] = Pending(thread)
-        thread.inbox.append(SubmittedCall(self._pipeline(), pending, kind, body, seconds))
-        return pending
-
-    def wait(self, pending: Pending[bytes]) -> bytes:
-        """Waits for a submitted call and returns its encoded response.
-
-        pending: the future that `submit` returned.
-        """
-        return pending._result()
-
-    def drain(self) -> None:
-        """Waits until every submitted call has completed or timed out.
-
-        Errors: CallerError if the client is closed. Each future keeps its own error.
-        """
-        self._background.run(self._pipeline().drain)
-
-    def poll(self, seconds: float = 0.0) -> None:
-        """Sends the submitted calls, and waits until one has completed since the last `poll`.
-
-        seconds: the longest wait, in seconds.
-
-        Errors: CallerError if the client is closed. Each future keeps its own error.
-        """
-        self._background.run(partial(self._pipeline().poll, seconds))
-
-    def _pipeline(self) -> Pipeline:
-        process, known = current_process(), self._pipelines
-        return known.get(process) or known.setdefault(process, Pipeline(self._async))
 
     # --- watches, mirrors, leases, locks, elections, transactions ---------------------------------
 

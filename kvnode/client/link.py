@@ -13,7 +13,7 @@ from collections import deque
 from collections.abc import Callable, Coroutine, Sequence
 from contextlib import suppress
 from math import inf
-from typing import Any, Protocol
+from typing import Any
 
 from kvnode._core.client.forks import current_process
 from kvnode.base.codes import Kind
@@ -54,14 +54,6 @@ def uncertain_if(in_doubt: bool, error: Exception) -> Exception:
 def not_done(what: str, error: UncertainError) -> UnavailableError:
     """Returns the error for a step that has failed, whatever became of the write that it sent."""
     return UnavailableError(f"{what}: {error}".replace(f"; {IN_DOUBT}", ""))
-
-
-class Receiver(Protocol):
-    """Takes the outcome of a call, as a future does."""
-
-    def done(self) -> bool: ...
-    def set_result(self, result: bytes, /) -> None: ...
-    def set_exception(self, error: BaseException, /) -> None: ...
 
 
 class OutageLog:
@@ -167,17 +159,6 @@ class Link:
         """Like `call`, but decodes the response into its class in `results`."""
         self.check_open()
         return decode(kind, await self.call(kind, body, timeout, repeats))
-
-    def submit(self, kind: Kind, body: bytes, timeout: float | None, receiver: Receiver) -> None:
-        """Like `call`, but passes the response or the error to `receiver`."""
-        async def call() -> None:
-            try:
-                receiver.set_result(await self.call(kind, body, timeout))
-            except Exception as error:
-                receiver.set_exception(error)
-
-        # Closing must not cancel it, because only the call knows whether its write is in doubt.
-        self.loop.create_task(call())
 
     async def stream(self, kind: Kind) -> Stream:
         """Opens a WATCH, SNAPSHOT or RANGE_STREAM, retrying with backoff until a member is there.

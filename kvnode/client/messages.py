@@ -2,7 +2,7 @@
 
 These functions accept names instead of enum numbers. The encoding itself is in
 `_core/codec/messages`: a put takes 0.1 µs there and 3.5 µs in plain Python.
-Callers: the rest of the client, cli/, and applications that pipeline with `submit`.
+Callers: the rest of the client, cli/, and applications that use `call`.
 
 Keys and values are bytes or str (sent as UTF-8).
 """

@@ -47,7 +47,6 @@ from kvnode.client.link import (
     SILENT_HEARTBEATS,
     ConnectionLost,
     Link,
-    Receiver,
     uncertain_if,
 )
 from kvnode.client.messages import message
@@ -127,22 +126,10 @@ class NativeLink(Link):
     async def call(
         self, kind: int, body: bytes, timeout: float | None = None, repeats: bool = False
     ) -> bytes:
-        request = self._enqueue(kind, body, timeout, repeats, asyncio.Future(loop=self.loop))
-        try:
-            return await request.future  # type: ignore[no-any-return]
-        except BaseException:
-            self._abandon(request)
-            raise
-
-    def submit(self, kind: int, body: bytes, timeout: float | None, receiver: Receiver) -> None:
-        self._enqueue(kind, body, timeout, False, receiver)
-
-    def _enqueue(
-        self, kind: int, body: bytes, timeout: float | None, repeats: bool, receiver: Receiver
-    ) -> Request:
         self.check_open()
         deadline = NEVER if timeout is None else self.loop.time() + timeout
-        request = Request(kind, body, receiver, deadline, repeats or kind in READS)
+        future: asyncio.Future[bytes] = asyncio.Future(loop=self.loop)
+        request = Request(kind, body, future, deadline, repeats or kind in READS)
         if kind in WRITES and self._uses_session:
             self._needs_session = True
         self._queue.append(request)
@@ -152,7 +139,11 @@ class NativeLink(Link):
             self._work()
         elif not self._scheduled:
             self._schedule()
-        return request
+        try:
+            return await future
+        except BaseException:
+            self._abandon(request)
+            raise
 
     async def stream(self, kind: int) -> NativeStream:
         self.check_open()

@@ -6,29 +6,74 @@ the two programs directly.
 
 from __future__ import annotations
 
-import io
 import json
 import re
 from collections.abc import Iterator
+from functools import partial
+from typing import Any
 
 import pytest
 
-from kvnode.base.codes import Code
+from kvnode.base.codes import Code, Kind
+from kvnode.base.protocol import Opcode
 from kvnode.cli.cluster_view import draw
-from kvnode.cli.main import run
+from kvnode.client.client import Client
+from kvnode.conformance.faults import drop_and_cut
 from kvnode.proto import kvnodepb_pb2, rpc_pb2
-from tests.support.commands import Done, Run, header, ok
-from tests.support.native_server import CLUSTER, MEMBER, FakeNode, Store
+from tests.support.commands import CLUSTER, MEMBER, TERM, Done, Run, header, ok
+from tests.support.node import Node
+from tests.support.proxied import Member, proxied
 
 OTHER = 0x2943212F5E2CF73
 UNSTARTED = "Warning: member 7 is left out: it has not started yet\n"
 TOOK = r"[0-9.]+(µs|ms|s)"
+HEADER = rpc_pb2.ResponseHeader(cluster_id=CLUSTER, member_id=MEMBER, revision=1, raft_term=TERM)
+
+
+class Recorded:
+    """A member that describes the cluster from which the expected texts come."""
+
+    def __init__(self, port: Member, members: list[Any]) -> None:
+        self.port, self.endpoint, self.members = port, port.endpoint, members
+        self.leader = MEMBER
+        self.alarms: list[Any] = []
+        self.changes: list[Any] = []
+        port.responders = {
+            Kind.STATUS: self.status,
+            Kind.ALARM: lambda _: rpc_pb2.AlarmResponse(header=HEADER, alarms=self.alarms),
+            Kind.MEMBER_LIST: lambda _: kvnodepb_pb2.MemberListResponse(
+                header=HEADER, members=members),
+            Kind.MEMBER_ADD: self.add,
+            Kind.MEMBER_REMOVE: partial(self.change, "MemberRemove"),
+            Kind.MEMBER_UPDATE: partial(self.change, "MemberUpdate"),
+            Kind.MEMBER_PROMOTE: partial(self.change, "MemberPromote"),
+            Kind.MOVE_LEADER: partial(self.change, "MoveLeader"),
+        }
+
+    def status(self, _: bytes) -> Any:
+        return rpc_pb2.StatusResponse(
+            header=HEADER, version="3.7.0", dbSize=20480, leader=self.leader, raftIndex=26,
+            raftTerm=TERM, raftAppliedIndex=26, dbSizeInUse=12288, storageVersion="3.7.0",
+            dbSizeQuota=2147483648)
+
+    def change(self, method: str, body: bytes) -> Any:
+        self.changes.append(getattr(rpc_pb2, f"{method}Request").FromString(body))
+        return getattr(rpc_pb2, f"{method}Response")(header=HEADER)
+
+    def add(self, body: bytes) -> Any:
+        response = self.change("MemberAdd", body)
+        response.member.CopyFrom(rpc_pb2.Member(
+            ID=0x43FA087022D9EAB6, peerURLs=["http://127.0.0.1:23804"],
+            isLearner=self.changes[-1].isLearner))
+        for member in (*self.members, response.member):
+            response.members.add().MergeFromString(member.SerializeToString())
+        return response
 
 
 @pytest.fixture
-def nodes() -> Iterator[list[FakeNode]]:
-    """Starts two nodes with the same member table. Both use the first node's ID in headers."""
-    with FakeNode() as one, FakeNode() as two:
+def nodes(node: Node) -> Iterator[list[Recorded]]:
+    """Two endpoints with the same member table. Both use the first one's ID in headers."""
+    with proxied(node, 2) as [one, two]:
         members = [
             kvnodepb_pb2.Member(
                 ID=OTHER, name="b", peerURLs=["http://127.0.0.1:23802"],
@@ -40,30 +85,14 @@ def nodes() -> Iterator[list[FakeNode]]:
                 clientURLs=["http://127.0.0.1:23791"], zmqURLs=[one.endpoint],
             ),
         ]  # fmt: skip
-        one.store.members = two.store.members = members
-        yield [one, two]
+        yield [Recorded(one, members), Recorded(two, members)]
 
 
 @pytest.fixture
-def ctl(
-    nodes: list[FakeNode],
-    capsysbinary: pytest.CaptureFixture[bytes],
-    monkeypatch: pytest.MonkeyPatch,
-) -> Run:
-    """Returns a function that runs a command against the first node."""
+def ctl(nodes: list[Recorded], bare: Run, monkeypatch: pytest.MonkeyPatch) -> Run:
+    """Returns a function that runs a command against the first endpoint."""
     monkeypatch.setenv("KVNODE_ENDPOINTS", nodes[0].endpoint)
-    monkeypatch.setattr("sys.stdin", io.TextIOWrapper(io.BytesIO(b"")))
-
-    def call(*arguments: str) -> Done:
-        status = run(arguments)
-        out, err = capsysbinary.readouterr()
-        return Done(status, out, err.decode())
-
-    return call
-
-
-def store(nodes: list[FakeNode]) -> Store:
-    return nodes[0].store
+    return bare
 
 
 def out(done: Done) -> bytes:
@@ -72,7 +101,7 @@ def out(done: Done) -> bytes:
     return done.out
 
 
-def test_member_list(ctl: Run, nodes: list[FakeNode]) -> None:
+def test_member_list(ctl: Run, nodes: list[Recorded]) -> None:
     assert ok(ctl("member", "list")).decode() == (
         f"{OTHER:x}, started, b, http://127.0.0.1:23802, http://127.0.0.1:23792, false\n"
         "7, unstarted, , http://h:1,http://h:2, , true\n"
@@ -88,10 +117,10 @@ def test_member_list(ctl: Run, nodes: list[FakeNode]) -> None:
         f"│  {OTHER:x} │   started │    b │ http://127.0.0.1:23802 │"
         " http://127.0.0.1:23792 │      false │",
     ]
-    lists = store(nodes).lists
-    assert lists[-1].linearizable
     output = ok(ctl("member", "list", "--consistency=s", "-w", "json")).decode()
-    assert not lists[-1].linearizable
+    lists = nodes[0].port.requests(Kind.MEMBER_LIST)
+    assert [rpc_pb2.MemberListRequest.FromString(one.body).linearizable for one in lists] == [
+        True, True, False]
     assert output.startswith(f'{{{header(1)},"members":[{{"ID":{OTHER},"name":"b","peerURLs":["htt')
     assert json.loads(output)["members"][1] == {
         "ID": 7, "peerURLs": ["http://h:1", "http://h:2"], "isLearner": True,
@@ -104,7 +133,7 @@ def test_member_list(ctl: Run, nodes: list[FakeNode]) -> None:
     )
 
 
-def test_member_add(ctl: Run, nodes: list[FakeNode]) -> None:
+def test_member_add(ctl: Run, nodes: list[Recorded]) -> None:
     output = ok(ctl("member", "add", "d", "--peer-urls=http://127.0.0.1:23804,http://x:1"))
     assert output.decode() == (
         f"Member 43fa087022d9eab6 added to cluster {CLUSTER:x}\n"
@@ -116,16 +145,16 @@ def test_member_add(ctl: Run, nodes: list[FakeNode]) -> None:
         'ETCD_INITIAL_CLUSTER_STATE="existing"\n'
     )
     request = rpc_pb2.MemberAddRequest(peerURLs=["http://127.0.0.1:23804", "http://x:1"])
-    assert store(nodes).changes == [request]
+    assert nodes[0].changes == [request]
     output = ok(ctl("member", "add", "d", "--peer-urls=http://127.0.0.1:23804", "--learner"))
-    assert output.startswith(b"Member 43fa087022d9eab6 added as learner to cluster cdf8")
-    assert store(nodes).changes[-1].isLearner
+    assert output.startswith(b"Member 43fa087022d9eab6 added as learner to cluster 6683")
+    assert nodes[0].changes[-1].isLearner
     output = ok(ctl("member", "add", "d", "--peer-urls=http://127.0.0.1:23804", "-w", "json"))
     assert list(json.loads(output)) == ["header", "member", "members"]
     assert len(json.loads(output)["members"]) == 4
 
 
-def test_membership_changes(ctl: Run, nodes: list[FakeNode]) -> None:
+def test_membership_changes(ctl: Run, nodes: list[Recorded]) -> None:
     cluster = f"cluster {CLUSTER:x}\n"
     assert ok(ctl("member", "remove", "43fa087022d9eab6")).decode() == (
         f"Member 43fa087022d9eab6 removed from {cluster}"
@@ -136,7 +165,7 @@ def test_membership_changes(ctl: Run, nodes: list[FakeNode]) -> None:
     assert ok(ctl("member", "update", "7", "--peer-urls", "http://a:1,http://b:2")).decode() == (
         f"Member                7 updated in {cluster}"
     )
-    assert store(nodes).changes == [
+    assert nodes[0].changes == [
         rpc_pb2.MemberRemoveRequest(ID=0x43FA087022D9EAB6),
         rpc_pb2.MemberPromoteRequest(ID=7),
         rpc_pb2.MemberUpdateRequest(ID=7, peerURLs=["http://a:1", "http://b:2"]),
@@ -144,47 +173,52 @@ def test_membership_changes(ctl: Run, nodes: list[FakeNode]) -> None:
     assert json.loads(ok(ctl("member", "remove", "7", "-w", "json")))["header"]["raft_term"] == 2
 
 
-def test_a_change_is_sent_once(ctl: Run, nodes: list[FakeNode]) -> None:
-    nodes[0].drop_answers = 1
-    done = ctl("member", "remove", "7", "--command-timeout", "1500ms")
-    assert (done.status, len(store(nodes).changes)) == (7, 1)
+def test_a_change_is_sent_once(ctl: Run, nodes: list[Recorded]) -> None:
+    nodes[0].port.losses = [drop_and_cut]
+    done = ctl("member", "remove", "7")
+    assert (done.status, len(nodes[0].changes)) == (7, 1)
     assert "the request may have been executed" in done.err
 
 
-def test_move_leader(ctl: Run, nodes: list[FakeNode]) -> None:
+def test_move_leader(ctl: Run, nodes: list[Recorded]) -> None:
     assert ok(ctl("move-leader", f"{OTHER:x}")).decode() == (
         f"Leadership transferred from {MEMBER:x} to {OTHER:x}\n"
     )
-    assert store(nodes).changes == [rpc_pb2.MoveLeaderRequest(targetID=OTHER)]
+    assert nodes[0].changes == [rpc_pb2.MoveLeaderRequest(targetID=OTHER)]
     # The endpoint is not the leader, so the command finds the leader in the member list.
-    store(nodes).leader = OTHER
+    nodes[0].leader = OTHER
     assert ok(ctl("move-leader", "7")).decode() == f"Leadership transferred from {OTHER:x} to 7\n"
-    assert len(store(nodes).changes) == 1
-    assert nodes[1].store.changes == [rpc_pb2.MoveLeaderRequest(targetID=7)]
-    store(nodes).leader = 7
+    assert len(nodes[0].changes) == 1
+    assert nodes[1].changes == [rpc_pb2.MoveLeaderRequest(targetID=7)]
+    nodes[0].leader = 7
     done = ctl("move-leader", f"{OTHER:x}")
     assert done.status == 128 and f"no leader endpoint given at [{nodes[0].endpoint}]" in done.err
-    store(nodes).leader = 0
+    nodes[0].leader = 0
     done = ctl("move-leader", f"{OTHER:x}")
     assert done.status == 1 and "the cluster has no leader" in done.err
 
 
-def test_endpoint_status_of_the_cluster(ctl: Run, nodes: list[FakeNode]) -> None:
+def test_endpoint_status_of_the_cluster(ctl: Run, nodes: list[Recorded]) -> None:
     rest = f"{MEMBER:x}, 3.7.0, 3.7.0, 20 kB, 12 kB, 40%, 2.1 GB, true, false, 2, 26, 26, , , false"
     both = f"{nodes[1].endpoint}, {rest}\n{nodes[0].endpoint}, {rest}\n"
     assert out(ctl("endpoint", "status", "--cluster")).decode() == both
     assert out(ctl("endpoint", "--cluster", "status")).decode() == both
     assert out(ctl("status", "--cluster")).decode() == both
     assert ok(ctl("endpoint", "status")).decode() == f"{nodes[0].endpoint}, {rest}\n"
+    assert ok(ctl("status", "-w", "json")).decode() == (
+        f'[{{"Endpoint":"{nodes[0].endpoint}","Status":{{{header(1)},"version":"3.7.0",'
+        f'"dbSize":20480,"leader":{MEMBER},"raftIndex":26,"raftTerm":2,"raftAppliedIndex":26,'
+        f'"dbSizeInUse":12288,"storageVersion":"3.7.0","dbSizeQuota":2147483648}}}}]\n'
+    )
     table = ok(ctl("endpoint", "status", "-w", "table")).decode().splitlines()
     assert len({len(line) for line in table}) == 1 and " PERCENTAGE NOT IN USE " in table[1]
     # The member that responded is reached at the same endpoint, even if it advertises no URL.
-    del store(nodes).members[2].zmqURLs[:]
+    del nodes[0].members[2].zmqURLs[:]
     assert out(ctl("endpoint", "status", "--cluster")).decode() == both
 
 
-def test_members_without_a_native_url_are_named(ctl: Run, nodes: list[FakeNode]) -> None:
-    del store(nodes).members[0].zmqURLs[:]
+def test_members_without_a_native_url_are_named(ctl: Run, nodes: list[Recorded]) -> None:
+    del nodes[0].members[0].zmqURLs[:]
     done = ctl("status", "--cluster")
     assert (done.status, done.out.count(b"\n")) == (0, 1)
     assert done.err == (
@@ -194,7 +228,7 @@ def test_members_without_a_native_url_are_named(ctl: Run, nodes: list[FakeNode])
     )
 
 
-def test_endpoint_health(ctl: Run, nodes: list[FakeNode]) -> None:
+def test_endpoint_health(ctl: Run, nodes: list[Recorded]) -> None:
     one, two = nodes
     output = out(ctl("endpoint", "health", "--cluster")).decode()
     line = f" is healthy: successfully committed proposal: took = {TOOK}\n"
@@ -203,7 +237,7 @@ def test_endpoint_health(ctl: Run, nodes: list[FakeNode]) -> None:
     assert re.fullmatch(
         rf'\[{{"endpoint":"{one.endpoint}","health":true,"took":"{TOOK}"}}\]\n', output
     )
-    two.store.alarms = [rpc_pb2.AlarmMember(memberID=OTHER, alarm=1)]
+    two.alarms = [rpc_pb2.AlarmMember(memberID=OTHER, alarm=1)]
     done = ctl("endpoint", "health", "--cluster")
     assert (done.status, done.out.count(b"is healthy")) == (1, 1)
     assert done.err == UNSTARTED + (
@@ -215,17 +249,19 @@ def test_endpoint_health(ctl: Run, nodes: list[FakeNode]) -> None:
     assert (done.status, done.err) == (1, "Error: unhealthy cluster\n")
     assert [one["health"] for one in json.loads(done.out)] == [True, False]
     assert "no response from tcp://127.0.0.1:1" in json.loads(done.out)[1]["error"]
-    one.refuse_next = [Code.PERMISSION_DENIED]
+    one.port.refusals = [Code.PERMISSION_DENIED]
     assert ok(ctl("endpoint", "health")).startswith(one.endpoint.encode())
 
 
-def test_endpoint_hashkv(ctl: Run, nodes: list[FakeNode]) -> None:
+def test_endpoint_hashkv(ctl: Run, node: Node, nodes: list[Recorded]) -> None:
     one = nodes[0]
-    ctl("put", "a", "1")
-    assert ok(ctl("endpoint", "hashkv")).decode() == f"{one.endpoint}, 1084519789, 2\n"
-    assert ok(ctl("endpoint", "hashkv", "--rev=1")).decode() == f"{one.endpoint}, 1084519789, 1\n"
+    ctl("put", "a", "1")        # the only write to this node
+    with Client(node.endpoint) as client:
+        old, new = client.hash_kv(1).hash, client.hash_kv().hash
+    assert ok(ctl("endpoint", "hashkv")).decode() == f"{one.endpoint}, {new}, 2\n"
+    assert ok(ctl("endpoint", "hashkv", "--rev=1")).decode() == f"{one.endpoint}, {old}, 1\n"
     assert ok(ctl("endpoint", "hashkv", "-w", "json")).decode() == (
-        f'[{{"Endpoint":"{one.endpoint}","HashKV":{{{header(2)},"hash":1084519789,'
+        f'[{{"Endpoint":"{one.endpoint}","HashKV":{{{header(2)},"hash":{new},'
         f'"compact_revision":-1,"hash_revision":2}}}}]\n'
     )
     done = ctl("endpoint", "hashkv", "--rev", "9")
@@ -262,18 +298,18 @@ def test_endpoint_hashkv(ctl: Run, nodes: list[FakeNode]) -> None:
     ],
 )
 def test_failures(
-    ctl: Run, nodes: list[FakeNode], arguments: str, status: int, error: str
+    ctl: Run, nodes: list[Recorded], arguments: str, status: int, error: str
 ) -> None:
     done = ctl(*arguments.split())
     assert (done.status, done.out) == (status, b"")
     assert done.err.startswith(f"Error: {error}")
-    assert not store(nodes).changes and not store(nodes).executed
+    assert not nodes[0].port.sent(Opcode.REQUESTS)
 
 
-def test_a_refusal_prints_the_nodes_error_text(ctl: Run, nodes: list[FakeNode]) -> None:
-    store(nodes).refuse_change = Code.TOO_MANY_REQUESTS
+def test_a_refusal_prints_the_nodes_error_text(ctl: Run, nodes: list[Recorded]) -> None:
+    nodes[0].port.refusals = [Code.TOO_MANY_REQUESTS]
     done = ctl("member", "promote", "7")
-    assert (done.status, done.err) == (1, "Error: etcdserver: too many requests\n")
+    assert (done.status, done.err) == (1, "Error: etcdserver: too many requests: told to\n")
 
 
 def test_the_member_list_of_an_unreachable_cluster(ctl: Run) -> None:

@@ -1,12 +1,11 @@
 """The command line: etcdctl's output and exit statuses, errors and startup cost.
 
-The expected texts come from etcdctl 3.7.1 with etcd 3.7.1. The cluster and member IDs are those of
-the fake node.
+The expected texts come from etcdctl 3.7.1 with etcd 3.7.1.
 """
 
 from __future__ import annotations
 
-import io
+import json
 import os
 import resource
 import subprocess
@@ -16,42 +15,44 @@ from pathlib import Path
 
 import pytest
 
+from kvnode.base.codes import Code
 from kvnode.base.versions import ETCD_VERSION
 from kvnode.cli import cluster_view, formats, printing
 from kvnode.cli.fault import Fault
-from kvnode.cli.main import COMMANDS, run, split
+from kvnode.cli.main import COMMANDS, split
 from kvnode.cli.txn import parse_compare, split_words, unquote
+from kvnode.client.client import Client
 from kvnode.client.results import RolesResult
 from kvnode.proto import rpc_pb2
 from tests.support import etcd
-from tests.support.commands import Done, Run, header, ok
-from tests.support.native_server import MEMBER, FakeNode
+from tests.support.commands import Run, header, ok
+from tests.support.node import Node
+from tests.support.proxied import Member, proxied
 
 
 @pytest.fixture
-def node() -> Iterator[FakeNode]:
-    with FakeNode() as node:
-        yield node
-
-
-@pytest.fixture
-def bare(capsysbinary: pytest.CaptureFixture[bytes], monkeypatch: pytest.MonkeyPatch) -> Run:
-    def call(*arguments: str, stdin: bytes = b"") -> Done:
-        monkeypatch.setattr("sys.stdin", io.TextIOWrapper(io.BytesIO(stdin)))
-        status = run(arguments)
-        out, err = capsysbinary.readouterr()
-        return Done(status, out, err.decode())
-
-    return call
-
-
-@pytest.fixture
-def kv(node: FakeNode, bare: Run, monkeypatch: pytest.MonkeyPatch) -> Run:
+def kv(node: Node, bare: Run, monkeypatch: pytest.MonkeyPatch) -> Run:
+    """Runs a command on the shared node."""
     monkeypatch.setenv("KVNODE_ENDPOINTS", node.endpoint)
     return bare
 
 
-def test_put_and_get(kv: Run) -> None:
+@pytest.fixture
+def fresh(tmp_path: Path, bare: Run, monkeypatch: pytest.MonkeyPatch) -> Iterator[Run]:
+    """Runs a command on a new node, so that the revisions start at 1."""
+    with Node(tmp_path) as node:
+        monkeypatch.setenv("KVNODE_ENDPOINTS", node.endpoint)
+        yield bare
+
+
+@pytest.fixture
+def member(node: Node) -> Iterator[Member]:
+    with proxied(node) as [member]:
+        yield member
+
+
+def test_put_and_get(fresh: Run) -> None:
+    kv = fresh
     assert ok(kv("put", "a", "1")) == b"OK\n"
     assert ok(kv("put", "a", "2", "--prev-kv")) == b"OK\na\n1\n"
     assert ok(kv("put", "b", "3", "-w", "json")).decode() == f"{{{header(4)}}}\n"
@@ -85,14 +86,19 @@ def test_json_keeps_names_that_look_like_enum_values() -> None:
     assert formats.plain(RolesResult.decode(data)) == {"roles": ["READ", "WRITE"]}
 
 
+def put(kv: Run, key: str) -> int:
+    """Writes a key, and returns the revision."""
+    return int(json.loads(ok(kv("put", key, "1", "-w", "json")))["header"]["revision"])
+
+
 def test_count_only(kv: Run) -> None:
-    kv("put", "a", "1")
-    assert ok(kv("get", "", "--prefix", "--count-only")) == b"1\n"
-    done = kv("get", "a", "--count-only", "-w", "json")
-    assert ok(done).decode() == f'{{{header(2)},"count":1}}\n'
+    revision = put(kv, "counted")
+    assert ok(kv("get", "count", "--prefix", "--count-only")) == b"1\n"
+    done = kv("get", "counted", "--count-only", "-w", "json")
+    assert ok(done).decode() == f'{{{header(revision)},"count":1}}\n'
 
 
-def test_put_from_stdin_and_odd_bytes(kv: Run) -> None:
+def test_put_from_stdin_and_odd_bytes(kv: Run, node: Node) -> None:
     assert ok(kv("put", "s", stdin=b"line\n\0\xff")) == b"OK\n"
     assert ok(kv("get", "s", "--print-value-only")) == b"line\n\0\xff\n"
     assert ok(kv("put", "--", "-dash", "-v")) == b"OK\n"
@@ -100,13 +106,16 @@ def test_put_from_stdin_and_odd_bytes(kv: Run) -> None:
     assert ok(kv("put", "key\udcff", "value\udc80")) == b"OK\n"
     assert ok(kv("get", "key\udcff")) == b"key\xff\nvalue\x80\n"
     assert ok(kv("put", "e", "")) == b"OK\n"
+    with Client(node.endpoint) as client:
+        client.grant(600, id=123)
     assert ok(kv("put", "s", "--ignore-value", "--prev-kv", "--lease", "7b")) == (
         b"OK\ns\nline\n\0\xff\n"
     )
     assert b'"lease":123}' in ok(kv("get", "s", "-w", "json"))
 
 
-def test_del(kv: Run) -> None:
+def test_del(fresh: Run) -> None:
+    kv = fresh
     for key in "abcd":
         kv("put", key, key * 2)
     assert ok(kv("del", "nokey")) == b"0\n"
@@ -123,12 +132,13 @@ def test_del(kv: Run) -> None:
 def test_del_of_a_range_waits(kv: Run, monkeypatch: pytest.MonkeyPatch) -> None:
     slept: list[float] = []
     monkeypatch.setattr("kvnode.cli.kv.time.sleep", slept.append)
-    done = kv("del", "a", "b")
+    done = kv("del", "y", "z")
     assert (done.status, done.out, slept) == (0, b"0\n", [2])
-    assert 'Keys between "a" and "b" will be deleted' in done.err
+    assert 'Keys between "y" and "z" will be deleted' in done.err
 
 
-def test_txn(kv: Run) -> None:
+def test_txn(fresh: Run) -> None:
+    kv = fresh
     kv("put", "k", "1")
     text = b'mod("k") > "0"\nval("k") = "1"\n\nput k 2\nget k\ndel nope\n\nput k 3\n\n'
     assert ok(kv("txn", stdin=text)) == b"SUCCESS\n\nOK\n\nk\n2\n\n0\n"
@@ -138,7 +148,7 @@ def test_txn(kv: Run) -> None:
     text = b'ver("k") > "0"\n\nget k\nput k 5 --prev-kv\ndel k2 --prev-kv\n\n\n'
     assert ok(kv("txn", "-w", "json", stdin=text)).decode() == (
         f'{{{header(5)},"succeeded":true,"responses":[{{"Response":{{"response_range":{{"header":'
-        f'{{"revision":5}},"kvs":[{{"key":"aw==","create_revision":2,"mod_revision":3,"version":2,'
+        f'{{"revision":4}},"kvs":[{{"key":"aw==","create_revision":2,"mod_revision":3,"version":2,'
         f'"value":"Mg=="}}],"count":1}}}}}},{{"Response":{{"response_put":{{"header":{{"revision":'
         f'5}},"prev_kv":{{"key":"aw==","create_revision":2,"mod_revision":3,"version":2,"value":'
         f'"Mg=="}}}}}}}},{{"Response":{{"response_delete_range":{{"header":{{"revision":5}},'
@@ -176,31 +186,22 @@ def test_bad_txn(kv: Run, stdin: bytes, status: int, error: str) -> None:
 
 
 def test_compaction(kv: Run) -> None:
-    kv("put", "a", "1")
-    kv("put", "a", "2")
-    assert ok(kv("compaction", "3", "--physical")) == b"compacted revision 3\n"
-    done = kv("compaction", "3")
+    at = put(kv, "a")
+    assert ok(kv("compaction", str(at), "--physical")) == b"compacted revision %d\n" % at
+    done = kv("compaction", str(at))
     assert done.status == 1
     assert done.err.startswith(
         "Error: etcdserver: mvcc: required revision has been compacted\nHint: "
     )
 
 
-def test_status_and_defrag(kv: Run, node: FakeNode) -> None:
-    assert ok(kv("status")).decode() == (
-        f"{node.endpoint}, {MEMBER:x}, 3.7.0, 3.7.0, 20 kB, 12 kB, 40%, 2.1 GB, true, false, 2, "
-        f"26, 26, , , false\n"
-    )
-    assert ok(kv("status", "-w", "json")).decode() == (
-        f'[{{"Endpoint":"{node.endpoint}","Status":{{{header(1)},"version":"3.7.0","dbSize":20480,'
-        f'"leader":{MEMBER},"raftIndex":26,"raftTerm":2,"raftAppliedIndex":26,"dbSizeInUse":12288,'
-        f'"storageVersion":"3.7.0","dbSizeQuota":2147483648}}}}]\n'
-    )
-    done = kv("defrag", "--endpoints", f"{node.endpoint},tcp://127.0.0.1:1",
-              "--command-timeout", "300ms")  # fmt: skip
+def test_defrag(kv: Run, node: Node) -> None:
+    with proxied(node, 2) as [one, two]:
+        two.refusals = [Code.PERMISSION_DENIED]
+        done = kv("defrag", "--endpoints", f"{two.endpoint},{one.endpoint}")
     assert done.status == 1
-    assert done.out.startswith(f"Finished defragmenting etcd member[{node.endpoint}]. ".encode())
-    assert "Failed to defragment etcd member[tcp://127.0.0.1:1]" in done.err
+    assert done.out.startswith(f"Finished defragmenting etcd member[{one.endpoint}]. ".encode())
+    assert f"Failed to defragment etcd member[{two.endpoint}]" in done.err
 
 
 def test_verify_an_intact_and_a_damaged_state(bare: Run, tmp_path: Path) -> None:
@@ -241,7 +242,7 @@ def test_verify_an_intact_and_a_damaged_state(bare: Run, tmp_path: Path) -> None
         ("get a --print-value-only -w json", 128, "print-value-only is only for"),
         ("get a --bogus", 1, "unknown flag: --bogus"),
         ("get a --limit x", 1, 'invalid argument "x" for "--limit" flag: invalid syntax'),
-        ("get a --rev 99", 1, "etcdserver: mvcc: required revision is a future revision"),
+        ("get a --rev 999", 1, "etcdserver: mvcc: required revision is a future revision"),
         ("get a --limit 9223372036854775808", 1, '"--limit" flag: value out of range'),
         ("bogus", 1, 'unknown command "bogus" for "kvnode"'),
         ("put", 128, "put command needs 1 argument and input from stdin or 2 arguments"),
@@ -285,18 +286,18 @@ def test_unreachable_endpoint(bare: Run) -> None:
     assert "kvnode serve" in done.err
 
 
-def test_global_flags_before_and_after(bare: Run, node: FakeNode) -> None:
-    bare("--endpoints", node.endpoint, "put", "a", "1")
+def test_global_flags_before_and_after(bare: Run, member: Member) -> None:
+    bare("--endpoints", member.endpoint, "put", "a", "1")
     assert bare("--endpoints", "tcp://127.0.0.1:1", "-w", "json", "--token", "t", "get", "a",
-                "--endpoints", node.endpoint, "-w", "simple").out == b"a\n1\n"  # fmt: skip
-    assert node.hellos[-1].token == "t"
+                "--endpoints", member.endpoint, "-w", "simple").out == b"a\n1\n"  # fmt: skip
+    assert member.hellos()[-1].token == "t"
 
 
-def test_reads_open_no_session(kv: Run, node: FakeNode) -> None:
-    kv("get", "a")
-    assert not node.hellos[-1].want_session
-    kv("put", "a", "1")
-    assert node.hellos[-1].want_session
+def test_reads_open_no_session(bare: Run, member: Member) -> None:
+    bare("get", "a", "--endpoints", member.endpoint)
+    assert not member.hellos()[-1].want_session
+    bare("put", "a", "1", "--endpoints", member.endpoint)
+    assert member.hellos()[-1].want_session
 
 
 def test_version_and_help(bare: Run) -> None:
@@ -420,7 +421,7 @@ def test_txn_words() -> None:
         result=3, target=3, key=b"k", value=b"v")  # fmt: skip
 
 
-def test_contexts(bare: Run, node: FakeNode, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+def test_contexts(bare: Run, node: Node, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
                   ) -> None:
     monkeypatch.setenv("XDG_CONFIG_HOME", str(tmp_path))
     monkeypatch.chdir(tmp_path)

@@ -14,12 +14,11 @@ import pytest
 
 import kvnode
 from kvnode import AsyncClient, Client, put, value, version
-from kvnode.client.background import Pending
 from tests.support.node import Node
 
-CLASSES = [Pending, *(
+CLASSES = [
     getattr(kvnode, style + name) for style in ("", "Async") for name in (
-        "Client", "Watch", "Mirror", "Lease", "Lock", "Leadership", "Election", "Transaction"))]
+        "Client", "Watch", "Mirror", "Lease", "Lock", "Leadership", "Election", "Transaction")]
 
 
 def public_functions() -> Iterator[Any]:
@@ -108,7 +107,7 @@ MISTAKES: dict[type[Exception], list[Callable[[Any], object]]] = {
         lambda client: client.get("a", timeout=-1),
         lambda client: client.compact((1 << 64) + 2),
         lambda client: client.member_remove(-1),
-        lambda client: client.submit(99999, b""),
+        lambda client: client.call(99999, b""),
         lambda client: Client("tcp://a:1", user="ann", password="\udc80"),
         lambda client: client.range("a", sort_order="down"),
         lambda client: client.alarms("CLEAR"),

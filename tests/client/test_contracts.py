@@ -15,7 +15,6 @@ import pytest
 import uvloop
 
 from kvnode import AsyncClient, CallerError, Client, KvnodeError, RequestError, UnavailableError
-from kvnode.base.codes import Kind
 from tests.support.node import Node
 from tests.support.styles import STYLES, run
 
@@ -79,14 +78,13 @@ def test_threads_share_one_background_thread(url: str) -> None:
     assert not started()
 
 
-def test_a_futures_callback_cannot_block_the_loop(
-    client: Client, caplog: pytest.LogCaptureFixture
-) -> None:
-    pending = client.submit(Kind.STATUS, b"")
-    pending.add_done_callback(lambda _: client.get("a"))
-    client.drain()
-    assert pending.result() and pending.exception() is None
-    assert "would wait for ever" in caplog.text
+def test_a_blocking_call_on_the_clients_own_thread_is_refused(client: Client) -> None:
+    """The garbage collector can run a program's finalizers there."""
+    async def blocks() -> None:
+        client.get("a")
+
+    with pytest.raises(CallerError, match="would wait for ever"):
+        client._background.run(blocks)
 
 
 @pytest.mark.parametrize("scheme", ["http", "tcp"])

@@ -20,6 +20,7 @@ from kvnode.client.grpc_link import GrpcLink
 from kvnode.client.link import ConnectionLost
 from kvnode.client.messages import message
 from tests.support.grpc_stub import GrpcStub, Reply
+from tests.support.outcomes import call_all
 
 Answer = Callable[[str, str, bytes], Reply]
 
@@ -301,5 +302,4 @@ def test_large_responses(stub: Callable[[Answer], GrpcStub]) -> None:
     body = message(None, [message(b"k", None, None, None, b"v" * 1_000_000)])
     server = stub(lambda path, token, request: body)
     with Client(server.endpoint) as client:
-        pending = [client.submit(Kind.RANGE, b"") for _ in range(5)]
-        assert [client.wait(one) for one in pending] == [body] * 5
+        assert call_all(client, [(Kind.RANGE, b"")] * 5) == [body] * 5

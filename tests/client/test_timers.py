@@ -18,6 +18,7 @@ from kvnode import Client, UnavailableError
 from kvnode.base.codes import Kind
 from kvnode.client import addresses, grpc_channel, link, messages
 from tests.support import etcd
+from tests.support.outcomes import call_all, start
 from tests.support.slow_link import SlowLink
 
 HOSTS = "127.0.0.2", "127.0.0.3", "127.0.0.4"
@@ -70,11 +71,11 @@ def test_a_member_that_freezes_in_a_long_response_is_left(
     with Client(url.replace("127.0.0.1", "members"), timeout=60) as client:
         client.put("long", bytes(1_000_000))
         members[0].down.bytes_per_second = 1e5
-        pending = client.submit(Kind.RANGE, messages.range_request("long"))
+        pending = start(client, Kind.RANGE, messages.range_request("long"))
         while members[0].down.bytes < 50_000:
-            client.poll(0.01)
+            time.sleep(0.01)
         members[0].freeze()
-        assert len(client.wait(pending)) > 1_000_000
+        assert len(pending.result()) > 1_000_000
 
 
 @pytest.mark.slow(seconds=20)
@@ -128,8 +129,7 @@ def test_many_short_messages_cross_a_slow_link_once(url: str) -> None:
     with SlowLink(port_of(url), 1e5) as slow, Client([through(slow, url)] * 2, 30) as client:
         for kind, body in ((Kind.PUT, messages.put_request("k", bytes(1000))),
                            (Kind.RANGE, messages.range_request("k"))):
-            for pending in [client.submit(kind, body) for _ in range(600)]:
-                client.wait(pending)
+            call_all(client, [(kind, body)] * 600)
         assert slow.connections == 1
 
 

@@ -16,10 +16,8 @@ from pathlib import Path
 import grpc
 import pytest
 
-from kvnode.base.codes import Kind
 from kvnode.base.errors import KvnodeError
 from kvnode.client.client import Client
-from kvnode.client.messages import put_request
 from kvnode.proto import rpc_pb2 as rpcpb
 from kvnode.server.consensus.snapshot_transfer import SILENCE_SECONDS
 from tests.cluster.nemesis import LONG_SECONDS, Trial, trial
@@ -224,9 +222,8 @@ def test_leader_without_a_quorum_returns_errors(net: Net, tmp_path: Path) -> Non
                 one.get(b"r/0", serializable=True)
                 begun = time.monotonic()
                 # This write fails even if it is applied, so it cannot affect the history.
-                pending = one.submit(Kind.PUT, put_request(b"r/0", b"v", lease=1 << 40))
                 with pytest.raises(KvnodeError):
-                    one.wait(pending)
+                    one.put(b"r/0", b"v", lease=1 << 40)
                 delays.append(time.monotonic() - begun)
         print(f"\na member without a quorum returned errors after {[f'{s:.1f}' for s in delays]} s")
         assert max(delays) < ERROR_SECONDS_MAX

@@ -18,6 +18,7 @@ from kvnode.proto import rpc_pb2 as rpcpb
 from tests.faults.history import Writers
 from tests.support.cluster import Cluster, serving
 from tests.support.node import Node
+from tests.support.outcomes import start
 
 FAILOVER_SECONDS_MAX = 10.0   # the goal is under 2 s, but a busy machine takes longer
 ROLES = ("gateway", "consensus", "applier")
@@ -165,8 +166,7 @@ def test_proposals_stay_pending_without_a_quorum(cluster: Cluster) -> None:
         node.kill()
     assert grpc_get(alone, b"before", serializable=True).count == 1
     with Client(alone.endpoint, timeout=60) as client:
-        pending = client.submit(Kind.PUT, put_request(b"native", b"1"))
-        client.poll()
+        pending = start(client, Kind.PUT, put_request(b"native", b"1"))
         with ThreadPoolExecutor(2) as pool:
             asked = [pool.submit(ask, alone, b"over grpc") for ask in (grpc_put, grpc_get)]
         for answer in asked:
@@ -178,7 +178,7 @@ def test_proposals_stay_pending_without_a_quorum(cluster: Cluster) -> None:
             )
         assert cluster.status(alone).leader == 0
         cluster.start(others)
-        client.wait(pending)
+        pending.result()
         found = client.get(b"native")
         assert found is not None and found.version == 1
     # The put that timed out stayed pending and was applied exactly once.

@@ -25,6 +25,7 @@ from kvnode.proto import rpc_pb2 as rpcpb
 from tests.support.cluster import Cluster, serving
 from tests.support.etcd import find, why_missing
 from tests.support.node import Node
+from tests.support.outcomes import start
 
 FLAGS = ("--flush-interval", "200ms")
 WAIT_SECONDS_MAX = 240.0
@@ -162,16 +163,15 @@ def test_a_deposed_leader_renews_nothing(cluster: Cluster) -> None:
         os.kill(pid, signal.SIGSTOP)
         try:
             asked = [
-                waiting.submit(Kind.LEASE_KEEP_ALIVE, encode_lease(lease, False))
+                start(waiting, Kind.LEASE_KEEP_ALIVE, encode_lease(lease, False))
                 for lease in leases
             ]
-            waiting.poll()
             took = until(lambda: not client.leases().leases)
         finally:
             os.kill(pid, signal.SIGCONT)
         times = []
         for pending in asked:
-            times.append(KeepAliveResult.decode(waiting.wait(pending)).ttl)
+            times.append(KeepAliveResult.decode(pending.result()).ttl)
         print(f"\n20 leases of 2 s expired {took:.2f} s after the leader was suspended; "
               f"{sum(t > 0 for t in times)} queued keep-alives returned a TTL")
         assert times == [0] * len(leases)

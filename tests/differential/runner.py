@@ -24,6 +24,7 @@ from google.protobuf import text_format
 from kvnode.base.codes import Kind
 from kvnode.proto import rpc_pb2 as pb
 from tests.differential.generator import Generator, Op, Step
+from tests.support.outcomes import start_all
 
 RESPONSES = {
     Kind.PUT: pb.PutResponse,
@@ -116,13 +117,10 @@ class KvnodeTarget:
             return [self._answer(kind, lambda: self._client.call(kind, body))]
         per_message = (len(bodies), 16, 1)[len(bodies) % 3]
         tickets = []
-        for number, (kind, body) in enumerate(bodies, 1):
-            tickets.append(self._client.submit(kind, body))
-            if number % per_message == 0:
-                self._client.poll()
-        self._client.poll()
+        for first in range(0, len(bodies), per_message):
+            tickets += start_all(self._client, bodies[first : first + per_message])
         return [
-            self._answer(kind, lambda ticket=ticket: self._client.wait(ticket))
+            self._answer(kind, ticket.result)
             for (kind, _), ticket in zip(bodies, tickets, strict=True)
         ]
 

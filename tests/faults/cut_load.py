@@ -34,10 +34,11 @@ from kvnode.client.messages import (
     range_request,
 )
 from kvnode.client.results import decode
-from tests.support.outcomes import Outcome, Pending, outcome_of
+from tests.support.outcomes import Outcome, Pending, call_all, outcome_of, start, wait_all
 
 BATCH = 100
 SPAN = 5
+POLL_SECONDS = 0.001
 BIG_BYTES = 1_000_000
 BIGS = 4
 HOTS = 12
@@ -177,7 +178,7 @@ class Writer:
         self.halt()
         assert self.client is not None
         self.resumed.set()
-        self.client.drain()
+        wait_all(write.pending for write in self.open)
         self.take_responses()
         if self.open:
             raise Wrong(f"unanswered although the power was not cut: {self.open[0].pending}")
@@ -207,7 +208,7 @@ class Writer:
                 taken.update(key for key, _ in made[2])
                 self.send(*made)
         while self.open and not self.ending.is_set():
-            self.client.poll(0.05)
+            self.ending.wait(POLL_SECONDS)
             self.take_responses()
         if self.number == 0 and self.rng.random() < 0.1 and not self.open:
             self.compact()
@@ -216,7 +217,7 @@ class Writer:
         self, kind: Kind, body: bytes, effects: list[tuple[bytes, bytes | None]], one: bool = True
     ) -> None:
         assert self.client is not None
-        self.open.append(Write(self.client.submit(kind, body), effects, one, kind))
+        self.open.append(Write(start(self.client, kind, body), effects, one, kind))
 
     def make(
         self, chance: float
@@ -269,9 +270,9 @@ class Writer:
         if at <= self.model.compacting:
             return
         self.model.compacting = at
-        pending = self.client.submit(Kind.COMPACT, message(at))
+        pending = start(self.client, Kind.COMPACT, message(at))
         while not pending.done() and not self.ending.is_set():
-            self.client.poll(0.05)
+            self.ending.wait(POLL_SECONDS)
         if outcome_of(pending) in DEFINITE:
             self.model.compacted = at
 
@@ -284,7 +285,7 @@ class Writer:
         """
         assert self.client is not None
         self.resumed.set()
-        self.client.drain()
+        wait_all(write.pending for write in self.open)
         for write in list(self.open):
             outcome = outcome_of(write.pending)
             found = there.get(id(write))
@@ -353,12 +354,9 @@ class Checker:
             wanted |= writer.model.touched
             wanted.update(key for write in writer.open for key, _ in write.effects)
         seen = {}
-        sent = [
-            client.submit(Kind.RANGE, range_request(key, revision=revision)) for key in wanted
-        ]
-        client.drain()
-        for pending in sent:
-            for kv in decode(Kind.RANGE, pending.result()).kvs:
+        reads = [(Kind.RANGE, range_request(key, revision=revision)) for key in wanted]
+        for response in call_all(client, reads):
+            for kv in decode(Kind.RANGE, response).kvs:
                 seen[kv.key] = Version(kv.value, kv.create_revision, kv.mod_revision, kv.version)
         return seen
 
@@ -444,9 +442,9 @@ def preload(endpoint: str, writers: list[Writer], keys: int) -> None:
                     (b"s/%07d" % n, b"preloaded %07d" % n + b"." * 40)
                     for n in range(first, min(first + 1000, span.stop))
                 ]
-                pending = client.submit(Kind.PUT_BATCH, put_batch(pairs))
+                pending = start(client, Kind.PUT_BATCH, put_batch(pairs))
                 sent.append((writer, Write(pending, list(pairs), False, Kind.PUT_BATCH)))
-        client.drain()
+        wait_all(write.pending for _, write in sent)
     for writer, write in sent:
         writer.model.fold(write, first_revision(write))
         writer.model.touched.clear()
@@ -467,9 +465,9 @@ class Reader(threading.Thread):
         client = Client(self.endpoint, timeout=60, session=False, name=self.name)
         body = range_request(b"s/", b"s0", limit=min(self.keys, 200_000))
         while not self.ending.is_set():
-            pending = client.submit(Kind.RANGE, body)
+            pending = start(client, Kind.RANGE, body)
             while not pending.done() and not self.ending.is_set():
-                client.poll(0.05)
+                self.ending.wait(POLL_SECONDS)
             self.served += pending.done()
             time.sleep(0.01)
         client.close()

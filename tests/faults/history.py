@@ -31,7 +31,7 @@ from kvnode.base.codes import Kind
 from kvnode.client.client import Client
 from kvnode.client.messages import compare, op_put, put_batch, put_request, txn_request
 from kvnode.client.results import decode
-from tests.support.outcomes import Outcome, Pending, outcome_of
+from tests.support.outcomes import Outcome, Pending, outcome_of, start, wait_all
 
 BATCH = 20
 KEYS = 40
@@ -73,7 +73,7 @@ class Verdict:
 
 
 class Writer(threading.Thread):
-    """A client thread that submits a round of mixed requests and then waits for all of them."""
+    """A client thread that starts a round of mixed requests and then waits for all of them."""
 
     def __init__(self, endpoint: str, number: int, seed: int, timeout: float, pause: float) -> None:
         super().__init__(name=f"writer-{number}", daemon=True)
@@ -108,7 +108,7 @@ class Writer(threading.Thread):
         for _ in range(rng.randint(1, 12)):
             key = b"p/%d/%d" % (self.number, rng.randrange(KEYS))
             value = b"%d.%s" % (len(self.puts), b"x" * rng.choice((0, 20, 300)))
-            sent.append(client.submit(Kind.PUT, put_request(key, value)))
+            sent.append(start(client, Kind.PUT, put_request(key, value)))
             self.puts.append((key, value, sent[-1]))
         increments = []
         for counter in rng.sample(range(COUNTERS), 2):
@@ -117,7 +117,7 @@ class Writer(threading.Thread):
             body = txn_request(
                 [compare(key, "version", "=", version)], [op_put(put_request(key, b"n"))]
             )
-            sent.append(client.submit(Kind.TXN, body))
+            sent.append(start(client, Kind.TXN, body))
             self.increments.append((counter, version, sent[-1]))
             increments.append((counter, version, sent[-1]))
         for _ in range(2):
@@ -127,16 +127,16 @@ class Writer(threading.Thread):
             body = txn_request(
                 [compare(key, "create", "=", 0)], [op_put(put_request(key, owner))]
             )
-            sent.append(client.submit(Kind.TXN, body))
+            sent.append(start(client, Kind.TXN, body))
             self.creates.append((name, owner, sent[-1]))
         if rng.random() < 0.5:
             group = len(self.batches)
             pairs = [(b"b/%d/%d/%d" % (self.number, group, i), b"v") for i in range(BATCH)]
             one = group % 2 == 0
             kind = Kind.PUBLISH if one else Kind.PUT_BATCH
-            sent.append(client.submit(kind, put_batch(pairs)))
+            sent.append(start(client, kind, put_batch(pairs)))
             self.batches.append((group, one, sent[-1]))
-        client.drain()
+        wait_all(sent)
         self.answered += sum(outcome_of(p) in DEFINITE for p in sent)
         self.look(client, increments)
 

@@ -17,6 +17,7 @@ from kvnode.client.client import Client
 from tests.support.corruption import disarm
 from tests.support.live_database import SHARED, wait_flushed
 from tests.support.node import CLI, Node
+from tests.support.outcomes import call_all
 
 SCRUB_SECONDS = 2.0
 ALARM_SECONDS = 10.0
@@ -30,9 +31,7 @@ def database_file(node: Node) -> Path:
 
 def load(node: Node) -> None:
     with Client(node.endpoint) as client:
-        for number in range(KEYS):
-            client.submit(Kind.PUT, _put(number))
-        client.drain()
+        call_all(client, [(Kind.PUT, _put(number)) for number in range(KEYS)])
 
 
 def _put(number: int) -> bytes:

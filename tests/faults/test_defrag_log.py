@@ -19,6 +19,7 @@ from kvnode.base.failpoint import FOLDER_VARIABLE, VARIABLE
 from kvnode.client.client import Client
 from tests.faults.cut_load import Checker, Writer, preload
 from tests.support.node import Node
+from tests.support.outcomes import start
 from tests.support.wal_entries import wal_entries
 
 POINTS = (
@@ -82,12 +83,11 @@ class Crashes:
             writer.begin()
         self.wait_answers(20)
         with Client(node.endpoint, timeout=30, session=False) as client:
-            asked = client.submit(Kind.DEFRAG, b"")
+            asked = start(client, Kind.DEFRAG)
             if name:
-                # `poll` also sends the request.
-                wait_until(name, lambda: client.poll(0.002) or (marks / name).exists(), node)
+                wait_until(name, (marks / name).exists, node)
             else:
-                client.wait(asked)
+                asked.result()
                 self.wait_answers(self.rng.choice((1, 10, 100)))
                 node.kill()
         if not whole:

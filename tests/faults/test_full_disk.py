@@ -36,6 +36,7 @@ from tests.support.linear import wait_until
 from tests.support.node import Node
 from tests.support.node_storage import first_in_log, metric, put_within
 from tests.support.opened import apply, content
+from tests.support.outcomes import start
 from tests.support.store_reader import Reader
 
 DISK_MIB = 128      # its reserve is 16 MiB
@@ -204,12 +205,12 @@ def test_the_reserve_file_has_space_for_any_number_of_starts(disk: Path) -> None
     reserve = ReserveFile(disk)
     reserve.grow()
     assert reserve.size() == 4 * MIB
-    for start in range(40):
+    for attempt in range(40):
         with (disk / "filler").open("ab", buffering=0) as filler, suppress(OSError):
             while filler.write(bytes(MIB)):
                 pass
         reserve.give_up(START_BYTES)
-        write_durably(disk / "identity", b"%d" % start)
+        write_durably(disk / "identity", b"%d" % attempt)
         reserve.grow()
 
 
@@ -220,14 +221,14 @@ def test_an_entry_that_fits_nowhere_waits_for_space(disk: Path) -> None:
         for first in range(0, keys, 500):
             client.put_batch([(b"k/%0400d" % n, b"") for n in range(first, first + 500)])
         filler = fill(disk, 18 * MIB)
-        deleting = client.submit(Kind.DELETE_RANGE, delete_range_request(b"k/", b"k0"))
-        wait_until("the message", lambda: client.poll(0.01) or WAITS in "".join(node.tail), 60)
+        deleting = start(client, Kind.DELETE_RANGE, delete_range_request(b"k/", b"k0"))
+        wait_until("the message", lambda: WAITS in "".join(node.tail), 60)
         with Client(node.endpoint, timeout=60, session=False) as other:
             assert other.range(b"k/", prefix=True, count_only=True, serializable=True).count == keys
             wait_until("the status", lambda: other.status().errors)
             assert is_refused(lambda: other.put(b"other"))
         filler.unlink()
-        assert decode(Kind.DELETE_RANGE, client.wait(deleting)).deleted == keys
+        assert decode(Kind.DELETE_RANGE, deleting.result()).deleted == keys
         put_within(client, 60)
         assert count(client) == 0
 

@@ -40,6 +40,7 @@ from tests.support.hoarder import (
     watch_create,
 )
 from tests.support.node import Node
+from tests.support.outcomes import start_all
 
 ATTACKS = {**GRPC, **HTTP1, **NATIVE}
 ONE, ALL = 32 * MIB, 128 * MIB
@@ -194,9 +195,8 @@ def test_burst_above_the_limit_is_served_over_grpc(small: Node) -> None:
 def test_burst_above_the_limit_is_served_over_zeromq(small: Node) -> None:
     ask = range_request(LARGE)
     with Client(small.endpoint, timeout=60) as client:
-        waiting = [client.submit(Kind.RANGE, ask) for _ in range(RESPONSES)]
-        for pending in waiting:
-            assert len(client.wait(pending)) > VALUE_BYTES
+        for pending in start_all(client, [(Kind.RANGE, ask)] * RESPONSES):
+            assert len(pending.result()) > VALUE_BYTES
 
 
 # --- at full size ---------------------------------------------------------------------------------

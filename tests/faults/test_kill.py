@@ -22,7 +22,7 @@ from tests.faults.flush_points import FLUSH_POINTS, SMALL_TABLES
 from tests.faults.history import Verdict, Writers
 from tests.support.kills import FLAGS, count_orphans, kill_node, wait_restarted
 from tests.support.node import Node
-from tests.support.outcomes import Outcome, outcome_of
+from tests.support.outcomes import Outcome, outcome_of, start_all, wait_all
 from tests.support.process import descendants
 
 ROLES = ("gateway", "consensus", "applier")
@@ -315,12 +315,13 @@ def test_requests_without_a_session_are_answered(tmp_path: Path) -> None:
                 sent = []
                 dead = 0
                 for turn in range(30):
-                    sent += [client.submit(Kind.PUT, put_request(b"n/%d" % i)) for i in range(10)]
-                    client.poll(0.001)
+                    sent += start_all(
+                        client, [(Kind.PUT, put_request(b"n/%d" % i)) for i in range(10)])
+                    time.sleep(0.001)
                     if turn == 5:
                         dead = node.kill_process("applier")
                 begun = time.monotonic()
-                client.drain()
+                wait_all(sent)
                 slowest = max(slowest, time.monotonic() - begun)
                 count += len(sent)
                 assert all(outcome_of(p) is Outcome.EXECUTED for p in sent)

@@ -39,6 +39,7 @@ from tests.faults.flush_points import FLUSH_POINTS, SMALL_TABLES
 from tests.support.linear import wait_until
 from tests.support.live_database import SHARED, applied
 from tests.support.node import Node
+from tests.support.outcomes import start
 from tests.support.process import descendants
 from tests.support.wal_entries import wal_entries
 
@@ -238,8 +239,9 @@ class Bench:
                 self.wait_answers(rng.choice((1, 20, 60)))
         elif kind == "defrag":
             client = Client(self.node.endpoint, timeout=30, session=False)
-            client.submit(Kind.DEFRAG, b"")
-            client.poll(0.5)
+            defrag, until = start(client, Kind.DEFRAG), time.monotonic() + 0.5
+            while not defrag.done() and time.monotonic() < until:
+                time.sleep(0.002)
             self.wait_answers(rng.choice((1, 60, 200)))
             client.close()
         time.sleep(rng.random() * 0.2)

@@ -11,6 +11,7 @@ from kvnode.client.client import Client
 from kvnode.client.messages import put_batch
 from tests.support.etcd import find, why_missing
 from tests.support.node import Node
+from tests.support.outcomes import call_all
 from tests.support.slow_watcher import Stalled, load
 
 
@@ -36,12 +37,10 @@ def test_late_readers_catch_up_without_another_write(tmp_path: Path) -> None:
         for number in range(12):
             late = Stalled(node.port)
             size = (300, 1500, 64)[number % 3]
-            puts = [
-                client.submit(Kind.PUT_BATCH, put_batch([(b"%d/%d" % (number, n), b"v" * size)]))
+            call_all(client, [
+                (Kind.PUT_BATCH, put_batch([(b"%d/%d" % (number, n), b"v" * size)]))
                 for n in range(2000)
-            ]
-            for put in puts:
-                client.wait(put)
+            ])
             assert late.read_until(late.revision + 2000) == 2000
             late.close()
 

@@ -21,6 +21,7 @@ from kvnode.client.client import Client
 from kvnode.client.results import decode
 from tests.support.etcd import find, why_missing
 from tests.support.node import Node
+from tests.support.outcomes import start
 
 SHAPES = {
     "unix": (),
@@ -177,9 +178,8 @@ def test_a_stalled_process_expires_nothing_early(tmp_path: Path, role: str) -> N
             assert client.keep_alive(lease).ttl == 2
         with stopped(node, role):
             pending = [
-                client.submit(Kind.LEASE_KEEP_ALIVE, encode_lease(lease)) for lease in leases
+                start(client, Kind.LEASE_KEEP_ALIVE, encode_lease(lease)) for lease in leases
             ]
-            client.poll()
             began = time.monotonic()
             if role == "applier":
                 # Keep-alives do not need the applier, so they still succeed.
@@ -187,7 +187,7 @@ def test_a_stalled_process_expires_nothing_early(tmp_path: Path, role: str) -> N
                     assert all(client.keep_alive(lease).ttl == 2 for lease in leases)
             until(lambda: time.monotonic() - began > 5, 10)
         for ticket in pending:
-            assert decode(Kind.LEASE_KEEP_ALIVE, client.wait(ticket)).ttl == 2
+            assert decode(Kind.LEASE_KEEP_ALIVE, ticket.result()).ttl == 2
         for lease in leases:
             assert client.keep_alive(lease).ttl == 2
         assert client.range(b"k", b"l").count == len(leases)

@@ -6,10 +6,13 @@ from collections.abc import Iterator
 
 import pytest
 
-from kvnode.base.codes import Code
+from kvnode.base.codes import Code, Kind
 from kvnode.base.errors import RequestError
 from kvnode.client.client import Client
+from kvnode.client.messages import put_request, range_request
+from kvnode.client.results import PutResult, RangeResult, decode
 from tests.support.node import Node
+from tests.support.outcomes import call_all
 
 SHAPES = {
     "unix": (),
@@ -47,25 +50,28 @@ def test_a_read_sees_every_write_before_it(node: Node) -> None:
             assert kv.version == number + 1
 
 
-def test_pipelined_reads_after_pipelined_writes(node: Node) -> None:
-    from kvnode.base.codes import Kind
-    from kvnode.client import messages
-    from kvnode.client.results import decode
-
+def test_reads_among_pipelined_writes(node: Node) -> None:
+    """Requests that are open together are concurrent, so a read may see any of the values."""
+    requests = []
+    for number in range(2000):
+        key = b"p%d" % (number % 50)
+        requests.append((Kind.PUT, put_request(key, b"%d" % number)))
+        if number % 20 == 19:
+            requests.append((Kind.RANGE, range_request(key)))
     with Client(node.endpoint) as client:
-        pending = []
-        for number in range(2000):
-            key = b"p%d" % (number % 50)
-            client.submit(Kind.PUT, messages.put_request(key, b"%d" % number))
-            if number % 20 == 19:
-                pending.append((number, client.submit(Kind.RANGE, messages.range_request(key))))
-        client.poll()
-        client.drain()
-        for number, read in pending:
-            # Reads and writes in one message are concurrent, so a read may see any value that was
-            # sent for its key.
-            kvs = decode(Kind.RANGE, read.result()).kvs
-            assert not kvs or (int(kvs[0].value) - number) % 50 == 0
+        first = client.put_batch([(b"p%d" % n, b"first") for n in range(50)], one_revision=True)
+        responses = call_all(client, requests)
+    results = [decode(kind, body) for (kind, _), body in zip(requests, responses, strict=True)]
+    puts = [result for result in results if isinstance(result, PutResult)]
+    written = {put.revision: number for number, put in enumerate(puts)}
+    assert len(written) == 2000
+    reads = [result for result in results if isinstance(result, RangeResult)]
+    for number, read in zip(range(19, 2000, 20), reads, strict=True):
+        # It returns its key's last write up to the revision in its header.
+        earlier = [at for at, n in written.items() if n % 50 == number % 50 and at <= read.revision]
+        revision = max(earlier, default=first.last_revision)
+        value = b"%d" % written[revision] if earlier else b"first"
+        assert [(kv.value, kv.mod_revision) for kv in read.kvs] == [(value, revision)]
 
 
 def test_basic_operations(node: Node) -> None:

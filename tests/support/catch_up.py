@@ -8,9 +8,7 @@ import time
 from collections.abc import Callable, Sequence
 from pathlib import Path
 
-from kvnode.base.codes import Kind
 from kvnode.client.client import Client
-from kvnode.client.messages import put_batch
 from kvnode.storage.layout import RECEIVED
 from kvnode.storage.log.state import parse_name
 from tests.support.cluster import Cluster, applied
@@ -36,7 +34,7 @@ def fill(node: Node, count: int = 600, name: bytes = b"fill") -> None:
     with Client(node.endpoint, timeout=60) as client:
         for at in range(0, count, 20):
             items = [(b"%s/%06d" % (name, at + i), VALUE) for i in range(20)]
-            client.wait(client.submit(Kind.PUT_BATCH, put_batch(items)))
+            client.put_batch(items)
     wait_until(lambda: first_index(node) > before + 1)
 
 

@@ -5,7 +5,8 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import NamedTuple
 
-from tests.support.native_server import CLUSTER, MEMBER
+CLUSTER, MEMBER, TERM = 0x6683E5868BA478DC, 0x4B756A1E68BD27FD, 2
+"""The headers of a new node with the default name and peer URL."""
 
 
 class Done(NamedTuple):
@@ -20,7 +21,7 @@ Run = Callable[..., Done]
 def header(revision: int) -> str:
     return (
         f'"header":{{"cluster_id":{CLUSTER},"member_id":{MEMBER},"revision":{revision},'
-        f'"raft_term":2}}'
+        f'"raft_term":{TERM}}}'
     )
 
 

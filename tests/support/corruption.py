@@ -22,9 +22,7 @@ from typing import Self
 
 import grpc
 
-from kvnode.base.codes import Kind
 from kvnode.client.client import Client
-from kvnode.client.messages import put_batch
 from kvnode.proto import rpc_pb2 as rpcpb
 from tests.support.cluster import Cluster
 from tests.support.live_database import wait_flushed
@@ -43,7 +41,7 @@ def load(node: Node, keys: int = KEYS) -> None:
     with Client(node.endpoint, timeout=60) as client:
         for at in range(0, keys, 50):
             items = [(b"key/%d" % n, MARK + b"%06d" % n + b"x" * 500) for n in range(at, at + 50)]
-            client.wait(client.submit(Kind.PUT_BATCH, put_batch(items)))
+            client.put_batch(items)
 
 
 def database_file(node: Node) -> Path:

@@ -51,6 +51,7 @@ from kvnode.client.results import decode
 from kvnode.proto import rpc_pb2 as rpcpb
 from tests.support.etcd import find
 from tests.support.events import Follower, wrong_events
+from tests.support.outcomes import start_all, wait_all
 
 KEYS = 8
 PAUSE = 0.004
@@ -396,11 +397,9 @@ class Load:
         )
         with Client(self.endpoints, timeout=60) as client:
             now = client.range(b"r/").header.revision
-            asked = [
-                client.submit(Kind.RANGE, range_request(o["key"], revision=o["revision"]))
-                for o in sure
-            ]
-            client.drain()
+            asked = start_all(client, [
+                (Kind.RANGE, range_request(o["key"], revision=o["revision"])) for o in sure])
+            wait_all(asked)
             revisions = {o["revision"] for o in sure}
             self.look_back(client, sorted({*range(history.revision + 1, now + 1)} - revisions))
         for follower in self.followers:
