@@ -40,9 +40,11 @@ class KeptLog:
         self.mark_bytes = min(MARK_BYTES, self.tail_bytes // 8)
         self.marks: deque[tuple[int, int]] = deque()   # (bytes appended before, index)
         self.appended_bytes = 0
+        for first, size in wal.sizes(self.mark_bytes):
+            self.on_appended(first, size)
 
     def on_appended(self, first: int, size: int) -> None:
-        """Count `size` bytes of entries from index `first` on. Called only if there are peers."""
+        """Count `size` bytes of entries from index `first` on. A node without peers skips it."""
         if not self.marks or self.appended_bytes - self.marks[-1][0] > self.mark_bytes:
             self.marks.append((self.appended_bytes, first))
         self.appended_bytes += size
@@ -73,6 +75,6 @@ class KeptLog:
         """Return an index that is followed by at most about `size` bytes."""
         for before, index in self.marks:
             if self.appended_bytes - before <= size:
-                # At the very first mark, also keep the entries from before this process started.
+                # At the very first mark, also keep the entries from before there were peers.
                 return index if before else self.wal.first_index
         return self.wal.first_index

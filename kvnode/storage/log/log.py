@@ -27,6 +27,7 @@ Raft's rules are in raft/, and the handling of damage is in recover.py.
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from typing import TYPE_CHECKING
 
 from kvnode._core.log import log_records
@@ -243,6 +244,14 @@ class Log(LogEnd):
                 if located[2] > bytes_max:
                     break
         return out
+
+    def sizes(self, bytes_max: int) -> Iterator[tuple[int, int]]:
+        """Divide all entries into runs of about `bytes_max`. Yield (first index, bytes) of each."""
+        index = self.table.first
+        while span := self.table.span(index, self.table.last + 1, bytes_max):
+            _, _, size, end = span
+            yield index, size
+            index = end
 
     def _read(self, segment: Segment, offset: int, size: int) -> Buffer:
         """Read from a segment. Bytes that are not written yet come from the buffers in flight."""

@@ -13,6 +13,8 @@ from kvnode.server.consensus import log_retention
 from kvnode.server.consensus.log_retention import KeptLog
 from kvnode.server.consensus.member_links import MemberLinks
 from kvnode.server.consensus.snapshots import SILENT_SECONDS, SnapshotTransfers
+from tests.support.logs import entries, make, reopen, save
+from tests.support.memory_disk import MemDisk
 
 KEPT = 1 << 20
 
@@ -29,7 +31,7 @@ class Retention:
             progress={},
         )
         self.now = 100.0
-        wal: Any = SimpleNamespace(first_index=1)
+        wal: Any = SimpleNamespace(first_index=1, sizes=lambda _: ())
         start: Any = SimpleNamespace(config=SimpleNamespace(snapshot_send_rate_bytes=0))
         loop: Any = self
         members = MemberLinks(loop, lambda: None, lambda _: None)   # type: ignore[arg-type,return-value]
@@ -134,3 +136,24 @@ def test_nothing_is_kept_for_removed_members(
     assert retention.log.keep_from(50_000) == 1
     retention.node.configuration = Configuration((MemberID(1),))
     assert retention.log.keep_from(50_000) == 50_000
+
+
+def test_the_log_is_cut_although_the_member_restarts_before_it_has_written_a_tail(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    tail_bytes, per_run = 20_000, 12
+    parts = Retention(monkeypatch)
+    monkeypatch.setattr(log_retention, "TAIL_BYTES", tail_bytes)
+    disk = MemDisk()
+    wal, kept_entries = make(disk), []
+    for _ in range(8):
+        kept = KeptLog(parts.node, wal, parts.log.members, parts.snapshots, parts.disk)
+        for _ in range(per_run):
+            save(wal, entries(wal.last_index + 1, 1, size=1000))
+            kept.on_appended(wal.last_index, 1000)
+            kept.cut(wal.last_index)
+        kept_entries.append(wal.last_index - wal.first_index + 1)
+        wal.close()
+        wal = reopen(disk, known_durable_index=wal.last_index)
+    wal.close()
+    assert all(15 <= count <= 25 for count in kept_entries[1:]), kept_entries
