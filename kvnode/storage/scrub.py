@@ -11,6 +11,7 @@ Invariants:
   2. On average the scrubber reads at most `bytes_per_second`. In a database of B bytes it finds any
      corrupt record within about B / bytes_per_second seconds.
   3. verify() changes no data.
+  4. A pass ends even if writes extend a tree faster than it is read. The next pass has the rest.
 """
 
 from __future__ import annotations
@@ -24,7 +25,15 @@ from typing import NamedTuple
 from kvnode._core.state.fsck import Checker, Slice
 from kvnode._core.storage.lmdb_store import TREE_NAMES, LmdbStore
 from kvnode._core.storage.store import Store
-from kvnode._core.storage.store_txn import TREE_AUTH, TREE_HIST, TREE_META, TREE_REVS, StoreError
+from kvnode._core.storage.store_txn import (
+    TREE_AUTH,
+    TREE_HIST,
+    TREE_LEASES,
+    TREE_META,
+    TREE_REVS,
+    ReadTxn,
+    StoreError,
+)
 from kvnode.base.errors import DiskError
 from kvnode.base.limits import QUOTA_BYTES_DEFAULT, SLICE_RANGE_BYTES
 from kvnode.storage import layout
@@ -71,11 +80,15 @@ class Totals:
     leased_keys: int = 0
 
 
-def _slices(check: Callable[[bytes, int], Slice], at: bytes | None, limit: int) -> Iterator[Slice]:
-    while at is not None:
+def _slices(
+    store: Store, check: Callable[[bytes, int], Slice], at: bytes | None, limit: int
+) -> Iterator[Slice]:
+    with ReadTxn(store) as txn:
+        left = 2 * (txn.entries(TREE_REVS) + txn.entries(TREE_LEASES))      # no tree has more
+    while at is not None and left >= 0:
         part = check(at, limit)
         yield part
-        at = part.after
+        at, left = part.after, left - part.records
 
 
 def _findings(part: Slice) -> list[Finding]:
@@ -86,23 +99,23 @@ def _findings(part: Slice) -> list[Finding]:
 def scan(store: Store, totals: Totals) -> Iterator[tuple[list[Finding], int]]:
     """Checks the whole store and adds to `totals`. Yields (findings, bytes read) per slice."""
     checker = Checker(store)
-    for part in _slices(checker.records, b"", SLICE_RANGE_BYTES):
+    for part in _slices(store, checker.records, b"", SLICE_RANGE_BYTES):
         totals.records += part.records
         totals.heads += part.heads
         totals.sparse += part.sparse
         totals.record_bytes += part.size
         yield _findings(part), part.size
-    for part in _slices(checker.keys, b"\x00", SLICE_KEYS):
+    for part in _slices(store, checker.keys, b"\x00", SLICE_KEYS):
         totals.keys += part.records
         totals.deleted_keys += part.tombstones
         totals.leased_keys += part.leased
         yield _findings(part), part.records * ENTRY_BYTES
-    for part in _slices(checker.blocks, b"", SLICE_KEYS):
+    for part in _slices(store, checker.blocks, b"", SLICE_KEYS):
         yield _findings(part), part.records * COUNTED_BYTES
-    for part in _slices(checker.changes, b"", SLICE_RANGE_BYTES):
+    for part in _slices(store, checker.changes, b"", SLICE_RANGE_BYTES):
         yield _findings(part), part.size
     for name in ("history", "leases", "attached"):
-        for part in _slices(getattr(checker, name), b"", SLICE_KEYS):
+        for part in _slices(store, getattr(checker, name), b"", SLICE_KEYS):
             setattr(totals, name, getattr(totals, name) + part.records)
             yield _findings(part), part.records * ENTRY_BYTES
 

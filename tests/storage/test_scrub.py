@@ -174,6 +174,21 @@ def test_scrubber_detects_corruption_within_a_pass_during_writes(tmp_path: Path)
     store.close()
 
 
+def test_a_pass_ends_although_writes_outrun_it(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Otherwise the scrubber would follow the newest records, and never check the rest again."""
+    monkeypatch.setattr(scrub, "SLICE_RANGE_BYTES", 1)
+    monkeypatch.setattr(scrub, "SLICE_KEYS", 1000)
+    store = MemStore()
+    writer = Writer(store)
+    scrubber = Scrubber(store, 1 << 30, 0.0)
+    for step in range(300):
+        writer.write((b"a", b"1"), (b"b", b"2"))
+        writer.commit()
+        assert scrubber.slice(step) == []
+    writer.close()
+    assert scrubber.passes
+
+
 # --- verify -------------------------------------------------------------------------------------
 
 
