@@ -16,8 +16,9 @@ Invariants:
      last keep-alive, or its loading. So it is never early in monotonic time.
   2. Requests are answered and leases expire only after the table is `loaded`, and only in the term
      for which it was loaded.
-  3. At most `revokes_per_second` revokes are proposed, in batches. A revoke is repeated within a
-     term only if its proposal was refused.
+  3. A batch of revokes is proposed when the one before it has been applied, so other writes take
+     turns with them. While expiry is behind, grants enlarge the next batch (state/debt), so they
+     can't outrun it. A revoke is repeated within a term only if its proposal was refused.
   4. The log never holds a shorter remaining time than a later response promised. If a lease has
      one, its keep-alives are answered only after a checkpoint of 0 was applied.
 
@@ -27,6 +28,7 @@ The caller confirms leadership and sends the responses. The gateway enforces the
 from __future__ import annotations
 
 from collections.abc import Iterable
+from dataclasses import dataclass
 from typing import NamedTuple
 
 from kvnode._core.codec.envelope import build_batch
@@ -34,9 +36,12 @@ from kvnode._core.codec.messages import encode_checkpoints, encode_lease
 from kvnode._core.lease.lease_clock import LeaseClock
 from kvnode._core.storage.store_txn import ReadTxn
 from kvnode.base.codes import Kind
+from kvnode.state.debt import Debt
 
 CHECKPOINT_SECONDS = 300       # etcd's interval: longer leases are checkpointed this often
-REVOKES_PER_SECOND = 1000      # etcd's rate
+REVOKES_FIRST = 100            # in a batch, until it is known how many keys the due leases have
+BATCH_DELETES = 4000           # leases and their keys that a batch aims for: about 20 ms to apply
+BATCH_US_MAX = 1_000_000       # the longest wait for a batch, which the CORRUPT alarm may refuse
 CHECKPOINTS_MAX = 1000         # in one proposal, as etcd
 STALL_US = 500_000             # a longer gap between ticks is a pause
 SILENT_US = 1_000_000          # so is a longer gap between a gateway's heartbeats
@@ -52,16 +57,33 @@ class Work(NamedTuple):
     expires: bool
 
 
+@dataclass
+class _Batch:
+    """The latest batch of revokes, and what has been revoked since it was proposed."""
+
+    count: int = 0
+    is_full: bool = False       # more leases may be due
+    proposed_at: int = 0
+    revoked: int = 0
+    keys: int = 0
+
+    @property
+    def is_applied(self) -> bool:
+        return self.revoked >= self.count
+
+    def next_count(self) -> int:
+        """Returns the size of the next batch, assuming that its leases have as many keys."""
+        if not (self.count and self.is_applied):
+            return REVOKES_FIRST
+        fitting = BATCH_DELETES * self.revoked // (self.revoked + self.keys)
+        return max(1, min(fitting, max(2 * self.count, REVOKES_FIRST)))
+
+
 class Lessor:
     """Tracks the leases during one term of leadership."""
 
-    def __init__(
-        self,
-        checkpoint_seconds: int = CHECKPOINT_SECONDS,
-        revokes_per_second: int = REVOKES_PER_SECOND,
-    ) -> None:
+    def __init__(self, checkpoint_seconds: int = CHECKPOINT_SECONDS) -> None:
         self.clock = LeaseClock(checkpoint_seconds)
-        self.rate = revokes_per_second
         self.index = 0                # the table includes the events up to this log index
         self.loaded = False
         self.granted = self.revoked = self.expired = 0
@@ -69,7 +91,8 @@ class Lessor:
         self._ticked: int | None = None
         self._grace_until = 0
         self._stalled_since: int | None = None
-        self._budget = 0.0
+        self._batch = _Batch()
+        self._debt = Debt()
         self._rows: list[bytes] = []
 
     # --- time
@@ -98,8 +121,6 @@ class Lessor:
         self._stalled_since = None
         if before < self._grace_until:
             self._paused += min(now, self._grace_until) - before
-            return
-        self._budget = min(self._budget + passed * self.rate / 1e6, self.rate / 2)
 
     def _pause(self, now: int, passed: int, length: int) -> None:
         self._paused += passed
@@ -112,6 +133,8 @@ class Lessor:
         self.clock.clear()
         self.loaded = False
         self.index = 0
+        self._batch = _Batch()
+        self._debt.clear()
         self._rows.clear()
 
     def load(self, txn: ReadTxn, start: bytes, count_max: int, now: int) -> bytes | None:
@@ -132,9 +155,13 @@ class Lessor:
 
     def on_events(self, rows: bytes, now: int) -> None:
         """Applies the lease events in `rows`."""
-        granted, revoked = self.clock.on_events(rows, self.index, self.time(now))
+        granted, revoked, keys = self.clock.on_events(rows, self.index, self.time(now))
         self.granted += granted
         self.revoked += revoked
+        self._batch.revoked += revoked
+        self._batch.keys += keys
+        if self._batch.is_full:
+            self._debt.charge(granted)
 
     # --- requests
 
@@ -153,15 +180,18 @@ class Lessor:
 
     # --- proposals
 
+    @property
+    def is_behind(self) -> bool:
+        """Whether `work` should be called without waiting for the next tick."""
+        return self._batch.is_full and self._batch.is_applied
+
     def work(self, now: int) -> list[Work]:
         """Returns the revokes and checkpoints that are due."""
         out: list[Work] = []
         if not self.loaded or now < self._grace_until or self._stalled_since is not None:
             return out
         time = self.time(now)
-        ended = self.clock.due(time, int(self._budget))
-        if ended:
-            self._budget -= len(ended)
+        if ended := self._take_due(time):
             self.expired += len(ended)
             requests = [(int(Kind.LEASE_REVOKE), encode_lease(lease)) for lease in ended]
             out.append(Work(build_batch([{"requests": requests}]), ended, True))
@@ -169,6 +199,17 @@ class Lessor:
         if points:
             out.append(self._points(points))
         return out
+
+    def _take_due(self, time: int) -> list[int]:
+        """Returns the leases of the next batch of revokes, if it may be proposed now."""
+        last = self._batch
+        if not last.is_applied and time < last.proposed_at + BATCH_US_MAX:
+            return []
+        count_max = last.next_count() + self._debt.owed
+        self._debt.clear()
+        ended = self.clock.due(time, count_max)
+        self._batch = _Batch(len(ended), len(ended) == count_max, time)
+        return ended
 
     def final_checkpoints(self, now: int) -> list[Work]:
         """Returns checkpoints for all leases that have used some time. Called at shutdown."""
@@ -186,3 +227,4 @@ class Lessor:
         self.clock.not_proposed(work.ids)
         if work.expires:
             self.expired -= len(work.ids)
+            self._batch = _Batch()

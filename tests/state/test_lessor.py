@@ -11,7 +11,16 @@ import pytest
 from kvnode._core.lease.lease_clock import LeaseClock
 from kvnode._core.state.machine import Machine
 from kvnode.base.codes import Kind
-from kvnode.state.lessor import GRACE_US, SILENT_US, SILENT_US_MAX, STALL_US, Lessor
+from kvnode.state.lessor import (
+    BATCH_DELETES,
+    BATCH_US_MAX,
+    GRACE_US,
+    REVOKES_FIRST,
+    SILENT_US,
+    SILENT_US_MAX,
+    STALL_US,
+    Lessor,
+)
 from tests.ext.codec_probe import parse_batch, parse_lease
 from tests.ext.memory_store import MemStore
 from tests.oracle.requests import Group, LeaseCheckpoint, LeaseGrant
@@ -121,7 +130,7 @@ def test_a_keep_alive_renews_a_lease_unless_it_is_too_late() -> None:
 @pytest.mark.parametrize("seed", range(3))
 def test_leases_expire_eventually_but_never_early_in_random_histories(seed: int) -> None:
     rng = random.Random(seed)
-    world = World(checkpoint_seconds=5, revokes_per_second=rng.choice([20, 1000]))
+    world = World(checkpoint_seconds=5)
     last_seen = world.now
     for step in range(1500):
         if rng.random() < 0.3:
@@ -184,18 +193,47 @@ def test_slow_ticks_are_not_a_stall() -> None:
     assert [world.tick(STALL_US) for _ in range(4)][-1] == [7]
 
 
-def test_revokes_are_paced_and_batched() -> None:
-    world = World(revokes_per_second=100)
-    for lease in range(1, 301):
-        world.grant(lease, 1)
-    counts = []
-    for _ in range(60):
-        counts.append(len(world.tick()))
-    assert sum(counts) == 300
-    assert max(counts) <= 50, "unused budget must not accumulate without limit"
-    assert counts.index(next(c for c in counts if c)) == 9
-    seconds = [sum(counts[i : i + 10]) for i in range(9, 50, 10)]
-    assert max(seconds[1:]) <= 110
+def overdue(count: int) -> World:
+    """Returns a world in which `count` leases are due."""
+    world = World()
+    for lease in range(1, count + 1):
+        world.grant(lease, 0)
+    return world
+
+
+def next_batch(world: World, keys: int = 0) -> int:
+    """Applies a batch of revokes without a tick, with `keys` per lease. Returns its size."""
+    (work,) = world.lessor.work(world.now)
+    assert not world.lessor.is_behind and not world.lessor.work(world.now), "one batch at a time"
+    events = [(world.index + 1, lease, 0, keys, REVOKED) for lease in work.ids]
+    world.lessor.on_events(rows(*events), world.now)
+    return len(work.ids)
+
+
+@pytest.mark.parametrize(("leases", "keys", "batches"), [(30_000, 1, 19), (500, 399, 41)])
+def test_batches_follow_each_other_and_delete_a_bounded_number_of_keys(
+    leases: int, keys: int, batches: int
+) -> None:
+    world = overdue(leases)
+    counts = [next_batch(world, keys)]
+    while world.lessor.is_behind and world.lessor.clock.count:
+        counts.append(next_batch(world, keys))
+    assert sum(counts) == leases and len(counts) == batches
+    assert counts[0] == REVOKES_FIRST and max(counts[1:]) * (1 + keys) <= BATCH_DELETES
+
+
+def test_grants_do_not_outrun_expiry() -> None:
+    world = overdue(1000)
+    next_batch(world)
+    for lease in range(10_000, 20_000):
+        world.grant(lease, 0)
+    assert next_batch(world) == 11_000 - REVOKES_FIRST and not world.lessor.is_behind
+
+
+def test_a_batch_without_effect_delays_the_next_one_only_for_a_while() -> None:
+    world = overdue(REVOKES_FIRST + 1)
+    assert world.lessor.work(world.now)
+    assert [len(world.tick()) for _ in range(BATCH_US_MAX // TICK)][-2:] == [0, 1]
 
 
 def test_a_rejected_batch_is_due_again() -> None:

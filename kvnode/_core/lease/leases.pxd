@@ -27,7 +27,7 @@ ctypedef struct LeaseEvent:
     uint64_t index             # log index
     uint64_t id
     int64_t ttl                # granted
-    int64_t remaining          # persisted, 0: the whole ttl
+    int64_t remaining          # persisted, 0: the whole ttl. For a revoke, the keys it deleted
     uint64_t what              # LEASE_GRANTED...
 
 # REC_NONE: no such lease.

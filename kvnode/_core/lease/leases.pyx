@@ -172,7 +172,7 @@ cdef int lease_revoke(Writer *w, uint64_t index, int64_t id, kv_buf *events) exc
     delete_keys(w)
     must(w.ops.delete(w.txn, TREE_LEASES, id_key(space, id)))
     fold_event(&w.hash, EVENT_LEASE_REVOKE, id, count, 0, NULL, 0)
-    add_event(events, LeaseEvent(index, id, lease.ttl, lease.remaining, LEASE_REVOKED))
+    add_event(events, LeaseEvent(index, id, lease.ttl, count, LEASE_REVOKED))
     return CODE_OK
 
 

@@ -90,6 +90,8 @@ class LeaseKeeper:
         elif self.lessor.loaded:
             self.lessor.on_events(changes.rows, self.loop.clock_us())
             self._publish_counts()
+            if self.lessor.is_behind:
+                self.loop.after(0, self.on_tick)    # after the keep-alives of this turn
         elif self.term:
             self.lessor.loading(changes.rows)
         else:

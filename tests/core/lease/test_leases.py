@@ -124,8 +124,8 @@ def test_events_report_only_changes() -> None:
     assert pair.machine.lease_events == b""
     pair.apply([[Group([LeaseCheckpoint(((7, 30), (99, 1), (7, 61)))])]])
     assert events(pair.machine) == [(3, 7, 60, 30, 3), (3, 7, 60, 0, 3)]
-    pair.apply([[Group([LeaseRevoke(7), LeaseRevoke(7)])]])
-    assert events(pair.machine) == [(4, 7, 60, 0, 2)]
+    pair.apply([[Group([Put(b"b", lease=7), LeaseRevoke(7), LeaseRevoke(7)])]])
+    assert events(pair.machine) == [(4, 7, 60, 2, 2)], "a revoke reports its number of keys"
     assert pair.machine.lease_count() == 1
 
 

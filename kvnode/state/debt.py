@@ -1,0 +1,41 @@
+"""Makes writes pay for the background work that they cause (docs/design/cleaning.md).
+
+Callers: freeing and defragmentation in the applier, which count bytes, and the lessor, which counts
+leases. Each keeps one `Debt` for its job. The debt decides only when work is done, and never what a
+request returns. So it may differ between members, and a restart may forget it.
+
+Invariant: if the caller works while the debt `is_due`, a job with a backlog of B is done before
+writes have added more than B + `allowance` to it, plus one batch.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+
+PAYBACK = 2     # one part keeps up with the writes, and the other shrinks the backlog
+
+
+@dataclass
+class Debt:
+    """The work that writes owe to one job. It is negative if the job has worked ahead."""
+
+    allowance: int = 0
+    """How much may be owed before writes have to wait."""
+    owed: int = 0
+
+    @property
+    def is_due(self) -> bool:
+        """Whether the job has to go before the next write."""
+        return self.owed > self.allowance
+
+    def charge(self, work: int) -> None:
+        """Records that writes have added `work` to the job."""
+        self.owed += PAYBACK * work
+
+    def pay(self, work: int) -> None:
+        """Records that the job has done `work`."""
+        self.owed -= work
+
+    def clear(self) -> None:
+        """Starts over, because the job has nothing to do."""
+        self.owed = 0
