@@ -77,6 +77,10 @@ class GenerationBuilder(Worker[bool]):
         """The index after which the new database may still need the log."""
         return self.new.flusher.index if self.new else self._start_index
 
+    def copied_bytes(self) -> int:
+        """Returns how much the copier has written. Call it only before `open`."""
+        return os.fstat(self._copy.file.fileno()).st_size
+
     def open(self) -> Opened:
         """Opens the new database. Blocking: until the copy is durable. Errors: DiskError."""
         self.wait_outcome()

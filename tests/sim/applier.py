@@ -51,7 +51,8 @@ class CheckedMachine(Machine):
         if batch[0][0] != before + 1 or self.applied_index != batch[-1][0]:
             raise sim.violated(f"{member.id} applies {batch[0][0]} after {before}")
         sim.checks.on_state(member, self)
-        self.process.real.batch_bytes_max = BATCH_BYTES[sim.world.between(0, len(BATCH_BYTES))]
+        real, size = self.process.real, BATCH_BYTES[sim.world.between(0, len(BATCH_BYTES))]
+        real.batch_bytes_max = real.state.freeing_debt.allowance = real.defrag.debt.allowance = size
         return results
 
 

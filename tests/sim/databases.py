@@ -226,6 +226,9 @@ class GenerationBuilder(Worker):
     def keep_from(self) -> int:
         return self.new.flusher.index if self.new else self.start_index
 
+    def copied_bytes(self) -> int:
+        return 0
+
     def open(self) -> Opened:
         if self.world.chance(0.1):
             raise DiskError("the copy failed")

@@ -41,7 +41,8 @@ cdef bint freeing_pending(const Exec *x, uint64_t limit) noexcept nogil:
     return x.cursor_main == limit and x.cursor_sub > 0
 
 
-cdef int collect(Exec *x, uint64_t limit, uint64_t budget, kv_buf *found) except -1 nogil:
+cdef int collect(Exec *x, uint64_t limit, uint64_t budget, kv_buf *found,
+                 uint64_t *examined) except -1 nogil:
     """Advances the cursor and appends (Record, u32 key length, key) for each record to act on."""
     cdef uint8_t space[REC_KEY_BYTES]
     cdef kv_slice key = record_key(space, x.cursor_main, x.cursor_sub, 0)
@@ -61,6 +62,7 @@ cdef int collect(Exec *x, uint64_t limit, uint64_t budget, kv_buf *found) except
             if spent >= budget and (main < limit or sub > 0):
                 return must(scan_close(&scan))
             must(decode_record(scan.value, main, sub, &rec))
+            examined[0] += RECORD_BYTES + (0 if rec.flags & REC_TOMBSTONE else rec.kv_bytes)
             obsolete = rec.flags & REC_TOMBSTONE != 0 and main < limit
             if obsolete or rec.prev_main:
                 must(key_of_kv(rec.kv, &key))
@@ -74,7 +76,8 @@ cdef int collect(Exec *x, uint64_t limit, uint64_t budget, kv_buf *found) except
     return must(scan_close(&scan))
 
 
-cdef int64_t free_slice(Exec *x, uint64_t limit, uint64_t budget) except -1 nogil:
+cdef int64_t free_slice(Exec *x, uint64_t limit, uint64_t budget,
+                        uint64_t *examined) except -1 nogil:
     cdef kv_buf *found = &x.w.keys
     cdef int64_t deleted = 0
     cdef size_t at = 0
@@ -87,7 +90,7 @@ cdef int64_t free_slice(Exec *x, uint64_t limit, uint64_t budget) except -1 nogi
             x.cursor_sub = 0
         x.pass_limit = limit
     kv_buf_clear(found)
-    collect(x, limit, budget, found)
+    collect(x, limit, budget, found, examined)
     check_memory(found.err)
     while at < found.n:
         memcpy(&rec, found.p + at, sizeof(rec))

@@ -42,6 +42,7 @@ cdef class Machine:
     cdef Store store
     cdef Loop loop
     cdef bint dead
+    cdef readonly uint64_t examined_bytes     # by the last call of free_some
     cdef int check(self) except -1
     cdef int fail(self, error, str doing) except -1
     cdef snapshot(self, str doing)

@@ -62,7 +62,7 @@ from kvnode._core.codec.envelope cimport (
 from kvnode._core.codec.kv_messages cimport RespHeader
 from kvnode._core.lease.leases cimport LeaseEvent
 from kvnode._core.mvcc.counts cimport counter_flush
-from kvnode._core.state.freeing cimport free_slice, freeing_pending
+from kvnode._core.state.freeing cimport RECORD_BYTES, free_slice, freeing_pending
 from kvnode._core.mvcc.ranges cimport AT_LIMIT_BIT, Heads, read_heads, read_numbers
 from kvnode._core.mvcc.records cimport REC_CORRUPT, check_memory, exists, must, raise_for
 from kvnode._core.mvcc.txn_executor cimport too_large
@@ -538,6 +538,7 @@ cdef class Machine:
         cdef Loop *m = &self.loop
         cdef int64_t deleted = 0
         self.check()
+        self.examined_bytes = 0
         if m.x.w.compacted <= 0:
             return False
         cdef uint64_t limit = m.x.w.compacted
@@ -548,7 +549,7 @@ cdef class Machine:
         try:
             with nogil:
                 start(m)
-                deleted = free_slice(&m.x, limit, budget if budget else 1)
+                deleted = free_slice(&m.x, limit, budget if budget else 1, &self.examined_bytes)
                 store_compact(m)
                 must(commit(m))
         except BaseException as error:
@@ -617,6 +618,12 @@ cdef class Machine:
     def stored_bytes(self):
         """The logical bytes put since the last compaction."""
         return self.loop.x.budget.stored
+
+    @property
+    def written_bytes(self):
+        """The size of the records that the last transaction wrote, counted like examined_bytes."""
+        cdef const Writer *w = &self.loop.x.w
+        return RECORD_BYTES * (w.puts + w.deletes) + w.put_bytes
 
     @property
     def last_work(self):

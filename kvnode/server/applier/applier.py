@@ -2,7 +2,8 @@
 
 Role: receives entries from consensus, applies the committed ones in batches of one transaction
 each, and sends the results to the gateways that proposed them. A thread flushes the memtables to
-LMDB. Freeing, scrubbing and defragmentation run between batches.
+LMDB. Freeing, scrubbing and defragmentation run between batches, and writes wait for the work
+that they owe (docs/design/cleaning.md).
 Started by: the supervisor. Owns: the write side of `member/state`.
 
 Invariants:
@@ -96,7 +97,7 @@ class Applier:
         self.server = outside.listen()
         loop.add_source(self.server, self.on_gateways)
         self.consensus = ConsensusLink(loop, outside.connect, self.on_connect, self.on_consensus)
-        reads = LongReads(self.counters, loop, config.gateways)
+        reads = LongReads(self.counters, loop, config.gateways, self.room_bytes)
         self.freeing = Freeing(state, loop, reads, config.compaction_batch_limit, self.announce)
         self.defrag = Defragmenter(state, loop, self.consensus, outside.builder, self.on_switched,
                                    lambda: self.freeing.slices > 0)
@@ -107,7 +108,7 @@ class Applier:
         self.use_generation()
         loop.every(min(config.flush_interval, IDLE_SECONDS), self.on_timer)
         loop.at_end(self.turn)
-        loop.on_idle(self.freeing.slice)
+        loop.on_idle(self.freeing.on_idle)
 
     def stop(self) -> None:
         """Shuts down cleanly, with a final flush."""
@@ -190,6 +191,10 @@ class Applier:
             machine.stored_bytes, machine.used_bytes(), config.quota_backend_bytes,
             config.max_request_bytes))
 
+    def room_bytes(self) -> int:
+        """Returns how much of the quota is left, or 0 if there is no quota."""
+        return max(0, self.config.quota_backend_bytes - self.state.machine.used_bytes())
+
     def publish_tables(self) -> None:
         """Updates the metrics of the memtables."""
         sizes = [table.used_bytes for table in self.opened.store.tables if table.has_changes]
@@ -199,13 +204,13 @@ class Applier:
     # --- applying -------------------------------------------------------------------------------
 
     def turn(self) -> None:
-        """Ends a turn: applies one batch, and starts a flush that is due."""
+        """Ends a turn: applies one batch unless writes owe other work, and starts a due flush."""
         if not (self.stalled_us and self.opened.flusher.hangs()):
             self.counters.set(APPLIER_LIVENESS, self.loop.clock_us())
         if self.pending.due:
-            if self.waits_for_flush() or self.defrag.throttles():
+            if self.waits_for_flush() or self.defrag.goes_first():
                 self.loop.turn_within(0.002)
-            else:
+            elif not self.freeing.goes_first():
                 self.apply()
         self.poll_flush()
 
@@ -258,6 +263,7 @@ class Applier:
             self.freeing.small_write_at = self.loop.now
         if len(notified) < len(self.gateways):
             self.send_head(notified)
+        self.defrag.charge(size)
         self.unreported_bytes += size
         if self.unreported_bytes > REPORT_BYTES:
             self.send_applied()
@@ -354,6 +360,7 @@ class Applier:
         self.send_members()
         self.loop.remove(self.flush_fd)
         self.use_generation()
+        self.loop.want_idle()       # the new database may have more to free
         self.announce()
 
     def use_generation(self) -> None:

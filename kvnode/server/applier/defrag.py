@@ -3,8 +3,8 @@
 Caller: server/applier/applier. storage/generation does the disk work.
 
 Invariants:
-  1. Writes wait for one FETCHED chunk at a time. Once catching up has taken THROTTLE_AFTER_SECONDS,
-     they wait for THROTTLE_CHUNKS at a time.
+  1. Writes owe the build their bytes (state/debt), which it pays by copying and then by catching
+     up. So it ends before the log has grown by much more than the size of the database.
   2. During a build, the log is kept from the new generation's last flush.
   3. An abandoned or interrupted build leaves the current generation unchanged.
   4. The copy starts after a flush, so it lacks everything that was freed before the request.
@@ -12,6 +12,7 @@ Invariants:
   6. A full disk ends the build, which frees the copy's space.
   7. A build starts unasked only if the disk is nearly full and the copy at least halves the file.
   8. If the copy would not fit, the build first waits for a compaction that is being freed.
+  9. The copy frees as it catches up, but nothing that the current database still has.
 """
 
 from __future__ import annotations
@@ -28,8 +29,10 @@ from kvnode.base.failpoint import hit
 from kvnode.base.limits import MIB
 from kvnode.net.frames import Fetch, Frame, split_entries
 from kvnode.server.applier.consensus_link import ConsensusLink
+from kvnode.server.applier.freeing import RECORDS
 from kvnode.server.applier.open_state import MustWaitError, OpenState
 from kvnode.server.loop import Loop
+from kvnode.state.debt import Debt
 from kvnode.storage.files import DiskFullError
 from kvnode.storage.generation import GenerationBuilder, Retired
 from kvnode.storage.store import Opened
@@ -37,9 +40,8 @@ from kvnode.storage.store import Opened
 log = logging.getLogger("applier")
 
 COPY_BYTES_PER_SECOND = 100 * MIB
-THROTTLE_AFTER_SECONDS = 3.0
-THROTTLE_CHUNKS = 6
-FETCH_TIMEOUT_SECONDS = 2.0     # writes stop waiting if consensus sends no chunk for this long
+COPY_BYTES_PER_SECOND_MIN = 16 * MIB    # a slower copier counts as this fast, so writes never stop
+ALLOWANCE_BYTES = 16 * MIB
 POLL_SECONDS = 0.05
 FLUSH_POLL_SECONDS = 0.005
 RECLAIM_SECONDS = 10.0          # between builds that nobody has asked for
@@ -66,18 +68,31 @@ class Defragmenter:
     new: OpenState | None = None     # the copy, while it is catching up
     retiring: bool = False          # the previous generation is not deleted yet
     started_us: int = 0
-    throttle_from: float = 0.0
-    throttle_until: float = 0.0
-    chunks: int = 0                 # fetched since writes were last allowed
+    debt: Debt = field(default_factory=partial(Debt, ALLOWANCE_BYTES))
+    copied_bytes: int = 0           # the part of the copy that has paid the debt
+    copied_at: float = 0.0
+    fetching_to: int = 0            # the last index of the latest FETCH
+    finishing: bool = False         # the copy lacks only the writes since that FETCH
     reclaim_at: float = 0.0
 
-    def throttles(self) -> bool:
-        """Returns whether writes must wait. Under full load the copy would never catch up."""
-        overdue = self.new is not None and self.throttle_from <= self.loop.now
-        if overdue and self.loop.now <= self.throttle_until and self.chunks < THROTTLE_CHUNKS:
-            return True
-        self.chunks = 0
-        return False
+    def charge(self, log_bytes: int) -> None:
+        """Records that entries were applied, which a running build has to apply too."""
+        if self.builder is not None:
+            self.debt.charge(log_bytes)
+
+    def goes_first(self) -> bool:
+        """Returns whether writes must wait for the build."""
+        if self.builder is None:
+            return False
+        if self.new is None:
+            least = int((self.loop.now - self.copied_at) * COPY_BYTES_PER_SECOND_MIN)
+            paid = max(self.builder.copied_bytes() - self.copied_bytes, least)
+            self.copied_bytes, self.copied_at = self.copied_bytes + paid, self.loop.now
+            self.debt.pay(paid)
+        elif self.new.opened.flusher.hangs():
+            self.debt.clear()
+            self.finishing = False
+        return self.finishing or self.debt.is_due
 
     def request(self, done: Callable[[Code, bytes], None]) -> None:
         """Calls `done(code, text)` when a compact copy is in use or the attempt has failed."""
@@ -126,6 +141,7 @@ class Defragmenter:
             code = Code.NO_SPACE if isinstance(error, DiskError) else Code.UNAVAILABLE
             self._finish(code, str(error))
             return
+        self.copied_bytes, self.copied_at = 0, self.loop.now
         self.loop.add(self.builder.fileno(), self._on_copied)
         hit("defrag-copy")
 
@@ -142,7 +158,7 @@ class Defragmenter:
             return
         hit("defrag-copied")
         self.new = OpenState(opened, self.state.load_machine)
-        self.throttle_from = self.loop.now + THROTTLE_AFTER_SECONDS
+        self.debt.clear()       # what the copier did ahead does not help the copy to catch up
         self.catch_up()
 
     def catch_up(self) -> None:
@@ -157,7 +173,11 @@ class Defragmenter:
             self._switch(self.new)
         elif self.new.opened.flusher.must_wait():
             self.loop.after(FLUSH_POLL_SECONDS, self.catch_up)
+        elif self.new.freeing_debt.is_due:
+            self._write(partial(self.new.free, RECORDS, self.state.machine.freed_revision))
+            self.loop.after(0, self.catch_up)
         else:
+            self.fetching_to = target
             self.consensus.send(Frame.FETCH, Fetch(applied + 1, target).encode())
 
     def on_fetched(self, payload: bytes) -> None:
@@ -170,18 +190,24 @@ class Defragmenter:
         entries = split_entries(payload)
         if entries[0][0] != self.new.machine.applied_index + 1:
             return
-        self.chunks += 1
-        self.throttle_until = self.loop.now + FETCH_TIMEOUT_SECONDS
         target = self.state.machine.applied_index
         if batch := [entry for entry in entries if entry[0] <= target]:
-            try:
-                self.new.apply(batch, respond=False)
-            except MustWaitError:
-                pass        # the chunk is fetched again after the flush
-            except DiskFullError as error:
-                self.abandon(str(error), Code.NO_SPACE)
+            if self._write(partial(self.new.apply, batch, respond=False)):
+                self.debt.pay(sum(len(data) for _, _, data in batch))
+                self.finishing |= batch[-1][0] >= self.fetching_to
             hit("defrag-caught")
         self.catch_up()
+
+    def _write(self, change: Callable[[], object]) -> bool:
+        """Changes the copy. Returns False if the build has ended, or must repeat the change."""
+        try:
+            change()
+        except MustWaitError:
+            return False
+        except DiskFullError as error:
+            self.abandon(str(error), Code.NO_SPACE)
+            return False
+        return True
 
     def _switch(self, new: OpenState) -> None:
         assert self.builder is not None
@@ -216,6 +242,8 @@ class Defragmenter:
 
     def _finish(self, code: Code, text: str) -> None:
         self.flush = self.builder = self.new = None
+        self.finishing = False
+        self.debt.clear()
         metrics.DEFRAG_RUNNING.set(0)
         while self.waiting:
             self.waiting.pop(0)(code, text.encode())

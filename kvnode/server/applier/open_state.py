@@ -1,8 +1,8 @@
 """An open database with its state machine and its member table.
 
-Role: applies entries, also those that don't fit into a memtable. The machine is replaced after a
-transaction has failed, and when the database is defragmented or replaced by a snapshot, so callers
-must not keep a reference to it.
+Role: applies entries, also those that don't fit into a memtable, and counts how much freeing they
+owe. The machine is replaced after a transaction has failed, and when the database is defragmented
+or replaced by a snapshot, so callers must not keep a reference to it.
 Callers: server/applier/applier and its helpers.
 """
 
@@ -20,8 +20,10 @@ from kvnode._core.storage.store import Store
 from kvnode._core.storage.store_txn import TREE_META
 from kvnode.base.errors import DiskError
 from kvnode.base.failpoint import hit
+from kvnode.base.limits import KIB
 from kvnode.net.frames import ENTRY
 from kvnode.server.applier.pending import Entry
+from kvnode.state.debt import Debt
 from kvnode.state.members import MemberTable
 from kvnode.storage.files import DiskFullError
 from kvnode.storage.flushed import APPLIED, applied_position
@@ -30,6 +32,7 @@ from kvnode.storage.store import Opened
 log = logging.getLogger("applier")
 
 _TYPE_OFFSET = 16   # in an entry's header
+FREEING_ALLOWANCE_BYTES = 64 * KIB      # about one slice
 
 Result = TypeVar("Result")
 
@@ -44,6 +47,7 @@ class OpenState:
     def __init__(self, opened: Opened, load_machine: Callable[[Store], Machine]) -> None:
         self.opened = opened
         self.load_machine = load_machine
+        self.freeing_debt = Debt(FREEING_ALLOWANCE_BYTES)
         self.load()
 
     def load(self) -> None:
@@ -66,7 +70,17 @@ class OpenState:
         data = batch[0][2] if len(batch) == 1 else b"".join([entry for _, _, entry in batch])
         results = self.write(lambda machine: machine.apply(data, respond, members), len(data))
         self.members = members or self.members
+        self.freeing_debt.charge(self.machine.written_bytes)
         return results, members is not None
+
+    def free(self, records: int, lowest_reading: int | None) -> bool:
+        """Runs `Machine.free_some`, and pays the debt with it. Errors: as for `write`."""
+        more = self.write(lambda machine: machine.free_some(records, lowest_reading))
+        if more:
+            self.freeing_debt.pay(self.machine.examined_bytes)
+        else:
+            self.freeing_debt.clear()
+        return more
 
     def write(self, transaction: Callable[[Machine], Result], log_bytes: int = 0) -> Result:
         """Runs one transaction, which applies `log_bytes` of entries.

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from types import SimpleNamespace
 
 from kvnode._core.shared.counters import READING
@@ -9,9 +10,9 @@ from kvnode.base.limits import READING_SECONDS_MAX
 from kvnode.server.applier.freeing import LongReads
 
 
-def long_reads(readings: dict[int, int]) -> LongReads:
+def long_reads(readings: dict[int, int], room_bytes: Callable[[], int] = int) -> LongReads:
     counters = SimpleNamespace(get=lambda slot: readings.get(slot - READING, 0))
-    return LongReads(counters, SimpleNamespace(now=100.0), 3)  # type: ignore[arg-type]
+    return LongReads(counters, SimpleNamespace(now=100.0), 3, room_bytes)  # type: ignore[arg-type]
 
 
 def test_lowest_revision_across_gateways_is_used() -> None:
@@ -29,3 +30,10 @@ def test_read_that_blocks_freeing_too_long_is_ignored() -> None:
     assert reads.lowest() == 0
     readings[1] = 60
     assert reads.lowest() == 60, "a new read must restart the timeout"
+
+
+def test_read_is_ignored_before_it_lets_writes_exceed_the_quota() -> None:
+    room = [1000]
+    reads = long_reads({1: 50}, lambda: room[0])
+    for room[0], lowest in [(1000, 50), (500, 50), (499, 0), (1000, 0)]:
+        assert reads.lowest() == lowest

@@ -87,7 +87,7 @@ def test_a_defragmentation_does_not_wait_for_a_flush_that_has_no_space(opened: O
 def test_catching_up_waits_while_the_copys_memtables_are_full() -> None:
     loop, consensus, state, new = Mock(), Mock(), Mock(), Mock()
     state.machine.applied_index, new.machine.applied_index = 9, 5
-    new.opened.flusher.disk_full = None
+    new.opened.flusher.disk_full, new.freeing_debt.is_due = None, False
     new.opened.flusher.must_wait.side_effect = [True, False]
     Defragmenter(state, loop, consensus, Mock(), Mock(), bool, new=new).catch_up()
     consensus.send.assert_not_called()

@@ -1,0 +1,183 @@
+"""An applier that is never idle still frees and defragments. The tests count work, not time."""
+
+from __future__ import annotations
+
+import select
+from collections.abc import Callable, Iterator
+from functools import partial
+from pathlib import Path
+from unittest.mock import Mock
+
+import pytest
+
+from kvnode._core.state.machine import Machine
+from kvnode.base.codes import Code
+from kvnode.base.config import Config
+from kvnode.base.limits import KIB
+from kvnode.net.frames import Feed, Fetch, Frame
+from kvnode.server.applier import defrag
+from kvnode.server.applier.applier import Applier
+from kvnode.storage.generation import GenerationBuilder
+from kvnode.storage.store import open_for_write
+from tests.oracle.requests import Compact, Delete, Group, Put, Request
+from tests.support.copiers import copiers
+from tests.support.state_machine import encode_entry
+
+KEYS = 200
+ALLOWANCE_BYTES = 64 * KIB
+
+
+def puts(size: int = 100) -> list[Request]:
+    return [Put(b"%d" % key, bytes(size)) for key in range(KEYS)]
+
+
+class Busy:
+    """A real applier with a committed entry waiting in every turn. Its clock stands still.
+
+    Consensus answers a FETCH with a single entry, and only in every third turn.
+    """
+
+    def __init__(self, folder: Path) -> None:
+        self.folder = folder
+        self.log: list[bytes] = []
+        self.turns = 0
+        self.start()
+
+    def start(self) -> None:
+        self.soon: list[Callable[[], None]] = []
+        self.fetches: list[Fetch] = []
+        self.loop = Mock(now=0.0, clock_us=int, after=lambda _, call: self.soon.append(call))
+        outside = Mock(
+            counters=Mock(get=lambda _: 0), open_database=partial(open_for_write, self.folder),
+            machine=lambda store: Machine(store, 1, 1),
+            builder=partial(GenerationBuilder, copiers()))
+        self.applier = Applier(Mock(config=Config(scrub_period=0)), self.loop, outside)
+        self.applier.consensus.send = self.on_frame     # type: ignore[method-assign,assignment]
+        self.applier.defrag.debt.allowance = ALLOWANCE_BYTES
+
+    @property
+    def machine(self) -> Machine:
+        return self.applier.state.machine
+
+    def on_frame(self, kind: int, payload: bytes) -> None:
+        if kind == Frame.FETCH:
+            self.fetches.append(Fetch.decode(payload))
+
+    def feed(self, requests: list[Request]) -> None:
+        self.log.append(encode_entry(len(self.log) + 1, 1, [Group(requests)]))
+        self.applier.on_consensus(Frame.FEED, Feed(len(self.log), 1, self.log[-1]).encode())
+
+    def turn(self) -> None:
+        self.turns += 1
+        if self.fetches and self.turns % 3 == 0:
+            self.applier.on_consensus(Frame.FETCHED, self.log[self.fetches.pop().first_index - 1])
+        soon, self.soon = self.soon, []
+        for call in soon:
+            call()
+        self.applier.turn()
+
+    def write(self, requests: list[Request]) -> int:
+        """Applies one entry. Returns the number of turns that it had to wait."""
+        self.feed(requests)
+        for waited in range(1000):
+            self.turn()
+            if not self.applier.pending.due:
+                return waited
+        raise AssertionError("writes have stopped")
+
+    def compact(self) -> None:
+        self.write([Compact(self.machine.revision)])
+
+    def start_copy(self) -> Mock:
+        """Starts a defragmentation. Returns its callback."""
+        self.applier.defrag.request(done := Mock())
+        self.applier.opened.flusher.flush_now()
+        self.applier.poll_flush()
+        return done
+
+    def finish_copy(self) -> None:
+        descriptor, on_copied = self.loop.add.call_args.args
+        assert select.select([descriptor], [], [], 60)[0]
+        on_copied()
+
+
+@pytest.fixture
+def busy(tmp_path: Path) -> Iterator[Busy]:
+    made = Busy(tmp_path)
+    yield made
+    made.applier.stop()
+
+
+@pytest.mark.parametrize("requests", [puts(), puts(5000)[:20], [*puts(0), Delete(b"\0", b"\0")]],
+                         ids=["small values", "large values", "deletes"])
+def test_a_compaction_is_freed_before_the_next_one(busy: Busy, requests: list[Request]) -> None:
+    used = []
+    for _ in range(5):
+        compacted = busy.machine.compact_revision
+        waits = [busy.write(requests) for _ in range(20)]
+        assert busy.machine.freed_revision >= compacted
+        assert max(waits) <= 4, "the work is spread over the writes"
+        used.append(busy.machine.used_bytes())
+        busy.compact()
+    assert max(used) < 1.5 * used[0]
+
+
+def test_freeing_goes_on_under_load_after_a_restart(busy: Busy) -> None:
+    for _ in range(40):
+        busy.write(puts())
+    busy.compact()
+    for _ in range(5):
+        busy.write(puts())
+    assert 0 < busy.machine.freed_revision < busy.machine.compact_revision
+    busy.applier.stop()
+    busy.start()
+    for _ in range(35):
+        busy.write(puts())
+    assert busy.machine.freed_revision == busy.machine.compact_revision
+
+
+def test_a_defragmentation_catches_up_and_frees_meanwhile(busy: Busy) -> None:
+    busy.write(puts())
+    done = busy.start_copy()
+    busy.loop.now += 60     # the copy takes long, so the writes during it owe nothing
+    for _ in range(8):
+        for _ in range(5):
+            busy.write(puts())
+        busy.compact()
+    busy.finish_copy()
+    used, backlog = busy.machine.used_bytes(), len(busy.log)
+    while not done.called:
+        assert busy.write(puts()) <= 20, "the work is spread over the writes"
+        if len(busy.log) % 6 == 0:
+            busy.compact()
+        assert len(busy.log) < 2.3 * backlog
+    done.assert_called_once_with(Code.OK, b"")
+    assert busy.applier.opened.generation == 2 and busy.machine.used_bytes() < 3 * used
+
+
+def test_a_copy_that_has_nearly_caught_up_ends_at_once(busy: Busy) -> None:
+    """Small writes owe little, but would always be one entry ahead."""
+    busy.write(puts())
+    done = busy.start_copy()
+    busy.write([Put(b"a")])
+    busy.finish_copy()
+    for _ in range(3):
+        busy.write([Put(b"a")])
+    assert done.called
+
+
+def test_writes_wait_for_the_copier_but_not_for_ever(
+    busy: Busy, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    copied = Mock(return_value=0)
+    monkeypatch.setattr(GenerationBuilder, "copied_bytes", copied)
+    busy.start_copy()
+    for cause in ("copying", "time"):
+        while not busy.applier.defrag.goes_first():
+            busy.write(puts())
+            assert len(busy.log) < 10
+        if cause == "copying":
+            copied.return_value += ALLOWANCE_BYTES
+        else:
+            busy.loop.now += ALLOWANCE_BYTES / defrag.COPY_BYTES_PER_SECOND_MIN
+        assert busy.write(puts()) == 0
