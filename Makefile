@@ -12,11 +12,12 @@
 # make sim-bugs      checks that the simulator catches a list of injected bugs
 # make sim-many      runs seeds for SECONDS (600) and prints what they covered
 # make bench-costs   measures the CPU time of the costliest requests against their budget
+# make bench-cleaning checks for 12 minutes that background work keeps up with writes
 # make fuzz          attacks every listener of a running cluster for SECONDS (600): ARGS=--help
 # make wheel         builds a source package and a wheel in dist/
 # make lint          runs all style checks; `make test` includes the quick ones
 # make data-rewrite  regenerates expected test outputs and generated tables
-.PHONY: setup run test test-slow test-clients test-deploy bench bench-large bench-publish bench-core bench-costs sim sim-many sim-bugs fuzz lint wheel data-rewrite clean
+.PHONY: setup run test test-slow test-clients test-deploy bench bench-large bench-publish bench-core bench-costs bench-cleaning sim sim-many sim-bugs fuzz lint wheel data-rewrite clean
 
 # Tests start many processes, so cache bytecode even if the environment disables it.
 unexport PYTHONDONTWRITEBYTECODE
@@ -62,6 +63,9 @@ bench-core: setup
 
 bench-costs: setup
 	@$(PY) -m bench.costs $(ARGS)
+
+bench-cleaning: setup
+	@$(PY) -m bench.cleaning $(ARGS)
 
 sim: setup
 	@$(PY) -m tests.sim --seed $(or $(SEED),0) $(ARGS)
