@@ -247,10 +247,11 @@ class StateMachine:
             return mvcc.lease_checkpoint(request.points)
         if isinstance(request, EndSessions):
             return self.end_sessions(request)
+        user = 0 if group.user == USER_NODE else group.user
         if isinstance(request, SessionOpen):
-            self.open(group.user, request)
+            self.open(user, request)
         elif isinstance(request, SessionClose):
-            self.close(group.user, request.session)
+            self.close(user, request.session)
         elif isinstance(request, UserChange):
             self.change_users(request)
         else:

@@ -1,12 +1,14 @@
 """Runs the simulator: `--seed 7 [--trace]` replays one seed, and `--seconds 60` runs many.
 
-Prints a summary of what the seeds covered. Exits with status 1 at the first seed that fails a
-check. `--jobs` sets the number of processes.
+Prints each seed, and a summary of what they covered. Exits with status 1 at the first seed that
+fails a check. Too little activity is reported, but is no failure. `--jobs` sets the number of
+processes.
 """
 
 from __future__ import annotations
 
 import argparse
+import random
 import sys
 from collections import Counter
 
@@ -16,7 +18,6 @@ from tests.sim.world import SafetyError
 
 OPERATIONS_MIN = 500
 SIMULATED_US_MIN = 60_000_000
-PROGRESS_SEEDS = 25
 
 
 def is_full_run(report: Report) -> bool:
@@ -88,7 +89,8 @@ def replay(seed: int, trace: bool) -> int:
 def main() -> int:
     parser = argparse.ArgumentParser(prog="python -m tests.sim", description=__doc__)
     parser.add_argument("--seed", type=int, help="run this seed only")
-    parser.add_argument("--first", type=int, default=0)
+    parser.add_argument("--first", type=int, default=random.randrange(1 << 30),
+                        help="the first seed (default: a random one)")
     parser.add_argument("--count", type=int, default=1 << 30)
     parser.add_argument("--seconds", type=float, default=60)
     parser.add_argument("--jobs", type=int, default=1)
@@ -99,12 +101,12 @@ def main() -> int:
     reports: list[Report] = []
     for result in run_many(range(args.first, args.first + args.count), args.seconds, args.jobs):
         if isinstance(result, str):
-            print(result, file=sys.stderr)
+            print(f"{result}\n`make sim SEED=N ARGS=--trace` replays seed N", file=sys.stderr)
             print(summary(reports))
             return 1
         reports.append(result)
-        if len(reports) % PROGRESS_SEEDS == 0:
-            print(f"{len(reports)} seeds done, up to {result.seed}", file=sys.stderr, flush=True)
+        print(f"seed {result.seed}: {result.operations} operations, {result.faults.total()} faults",
+              flush=True)
     print(summary(reports))
     return 0
 

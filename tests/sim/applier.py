@@ -112,8 +112,8 @@ class Outside:
         member.layout.memtables.keep_only(member.generation)
         return databases.Opened(self.process, member.generation, member.database)
 
-    def machine(self, store: Store) -> Machine:
-        machine = CheckedMachine(store, self.member.id, CLUSTER_ID)
+    def machine(self, store: Store, **options: Any) -> Machine:
+        machine = CheckedMachine(store, self.member.id, CLUSTER_ID, **options)
         machine.process = self.process
         return machine
 
@@ -260,5 +260,5 @@ class ApplierProcess:
         inbox = self.connection.inbox
         del inbox[self.sim.world.between(0, len(inbox) + 1) :]
         self.connection.take(GONE, b"")
-        self.server.gone(self.member.gateway)
+        self.server.gone(self.member.gateway.applier)
         self.resume()

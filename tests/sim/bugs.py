@@ -1,7 +1,7 @@
-"""Deliberate bugs that the simulator must catch.
+"""Deliberate bugs that the simulator must catch. Each one changes the code of the product.
 
 Some bugs need an order of events that random faults rarely produce. `traps` arranges those orders,
-and the scenarios in tests/raft do the same for Raft alone.
+and the scenarios in tests/raft do the same for Raft alone. `OPTIONS` aims the faults at a bug.
 
 `python -m tests.sim.bugs` prints each bug, the number of seeds it took, and the check that failed.
 docs/design/simulator.md has the results.
@@ -15,10 +15,12 @@ import sys
 from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import replace
+from functools import partial
 from typing import Any
 
 import pytest
 
+from kvnode._core.admission.admission import Admission
 from kvnode._core.auth import users as auth
 from kvnode._core.consensus.applier_link import ApplierLink
 from kvnode._core.consensus.entry_path import EntryPath
@@ -29,35 +31,34 @@ from kvnode._core.raft.types import Message, Role, Snapshot
 from kvnode._core.shared.counters import COMMIT, SOLE
 from kvnode._core.storage.memtable import Memtable
 from kvnode._core.storage.store_txn import TREE_AUTH, TREE_META, TREE_SESSIONS, StoreError
-from kvnode.base.codes import USER_NODE, Code, Kind
+from kvnode.base.codes import Kind
 from kvnode.base.ids import Index
 from kvnode.net.frames import BarrierOk, Frame, ReadBarrier
 from kvnode.net.link import Message as LinkMessage
 from kvnode.net.peer_frames import Chunk, Started, is_older_copy
 from kvnode.net.senders import Senders
-from kvnode.proto.rpc_pb2 import WatchResponse
 from kvnode.raft import election, reads, state
 from kvnode.raft.node import Node
 from kvnode.raft.state import Raft
+from kvnode.server.applier.applier import Applier
 from kvnode.server.applier.open_state import OpenState
 from kvnode.server.applier.pending import Entry
 from kvnode.server.consensus import consensus, starts
 from kvnode.server.consensus.consensus import Consensus
 from kvnode.server.consensus.snapshot_transfer import Outcome, Receiver, Response, Sender
 from kvnode.server.consensus.snapshots import SnapshotTransfers
+from kvnode.server.gateway import gateway
+from kvnode.server.gateway.open_proposals import OpenProposals
+from kvnode.server.gateway.reading import Reading
 from kvnode.state.members import MemberTable
 from kvnode.storage.flushed import APPLIED
 from kvnode.storage.flusher import Flusher
 from kvnode.storage.log.log import Log
 from kvnode.storage.table_registry import TableRegistry
-from tests.ext.memory_store import MemStore
 from tests.raft import seeded_bugs as raft_bugs
 from tests.raft.seeded_bugs import override, patch_class
-from tests.sim import applier as appliers
-from tests.sim import databases, faults, folder, readers, watchers
-from tests.sim.gateway import Gateway, Reply
+from tests.sim import databases, faults, readers
 from tests.sim.simulation import Simulation
-from tests.sim.users import Users
 from tests.sim.world import SECOND
 
 Patch = pytest.MonkeyPatch
@@ -94,33 +95,35 @@ def configuration_lost_on_restart(patch: Patch) -> None:
     patch.setattr(Log, "save_configuration", save)
 
 
-def without(tree: int, prefix: bytes = b"") -> Callable[[bytes], MemStore]:
-    """Returns a version of `folder.database_of` that omits the keys with `prefix` in one tree."""
-    original = folder.database_of
+def lose_in_snapshots(patch: Patch, tree: int, prefix: bytes = b"") -> None:
+    """Makes the applier drop the keys with `prefix` in one tree when it installs a snapshot."""
+    original = Applier.install
 
-    def bare(data: bytes) -> MemStore:
-        store = original(data)
-        with store.begin_write() as txn:
-            for key, _ in list(txn.items(tree)):
-                if key.startswith(prefix):
+    def install(applier: Applier, position: bytes) -> None:
+        generation = applier.opened.generation
+        original(applier, position)
+        if applier.opened.generation != generation:
+            with applier.opened.store.begin_write() as txn:
+                for key in [key for key, _ in txn.items(tree) if key.startswith(prefix)]:
                     txn.delete(tree, key)
-            txn.commit()
-        return store
+                txn.commit()
+            applier.state.load()
 
-    return bare
+    patch.setattr(Applier, "install", install)
 
 
 def sessions_forgotten_in_a_snapshot(patch: Patch) -> None:
-    patch.setattr(folder, "database_of", without(TREE_SESSIONS))
+    lose_in_snapshots(patch, TREE_SESSIONS)
 
 
 def stored_bytes_forgotten_in_a_snapshot(patch: Patch) -> None:
-    patch.setattr(folder, "database_of", without(TREE_META, b"stored"))
+    lose_in_snapshots(patch, TREE_META, b"stored")
 
 
 def window_switched_off(patch: Patch) -> None:
-    original = appliers.CheckedMachine
-    patch.setattr(appliers, "CheckedMachine", lambda *args: original(*args, window=False))
+    original = OpenState.__init__
+    patch.setattr(OpenState, "__init__", lambda state, opened, load_machine: original(
+        state, opened, partial(load_machine, window=False)))
 
 
 def replaced_entry_applied(patch: Patch) -> None:
@@ -201,8 +204,6 @@ def older_copy_not_refused(patch: Patch) -> None:
 def higher_start_count_not_refused(patch: Patch) -> None:
     """A copy is accepted once it has been started more often than the original."""
     patch.setattr(starts, "Started", HigherCount)
-    # Few seeds have such a copy, so inject no other fault.
-    patch.setattr(faults.Faults, "plan", lambda self: self.schedule(self.old_disk, 2))
 
 
 def start_counts_not_recorded(patch: Patch) -> None:
@@ -240,15 +241,41 @@ def read_joins_an_older_round(patch: Patch) -> None:
 
 def sole_voter_reads_without_waiting(patch: Patch) -> None:
     """A sole voter's gateway reads without waiting for the commit index to be applied."""
-    original = Gateway.read
+    original = Reading.serve
 
-    def read(
-        gateway: Gateway, body: bytes, serializable: bool, reply: Reply, user: int = USER_NODE
-    ) -> None:
-        sole = bool(gateway.member.counters.get(COMMIT) & SOLE)
-        original(gateway, body, serializable or sole, reply, user)
+    def serve(reading: Reading) -> None:
+        if reading.counters.get(COMMIT) & SOLE and not reading.queue.reads_waiting:
+            reading.queue.start_barrier()
+            reading.index = 0
+        original(reading)
 
-    patch.setattr(Gateway, "read", read)
+    patch.setattr(Reading, "serve", serve)
+
+
+def barrier_index_not_awaited(patch: Patch) -> None:
+    """Reads are served as soon as their barrier has a reply, before its index is applied."""
+    original = Reading.on_barrier
+    patch.setattr(Reading, "on_barrier", lambda reading, payload: original(
+        reading, replace(BarrierOk.decode(payload), index=0).encode()))
+
+
+def older_barrier_accepted(patch: Patch) -> None:
+    """The late reply to a barrier that has timed out is taken for the reply to the current one."""
+    original = Reading.on_barrier
+    patch.setattr(Reading, "on_barrier", lambda reading, payload: original(
+        reading, replace(BarrierOk.decode(payload), number=reading.barrier).encode()))
+
+
+def resent_write_reported_as_failed(patch: Patch) -> None:
+    """A refused proposal fails its clients, although an earlier copy may have been executed."""
+    original = OpenProposals.on_refused
+
+    def on_refused(proposals: OpenProposals, payload: bytes) -> None:
+        for proposal in proposals.open.values():
+            proposal.repeated = False
+        original(proposals, payload)
+
+    patch.setattr(OpenProposals, "on_refused", on_refused)
 
 
 def sole_voter_flag_cleared_late(patch: Patch) -> None:
@@ -288,28 +315,6 @@ def chunks_written_in_arrival_order(patch: Patch) -> None:
         return original(receiver, sender, replace(chunk, offset=receiver._queued), now)
 
     patch.setattr(Receiver, "on_chunk", on_chunk)
-
-
-def watch_response_lost(patch: Patch) -> None:
-    original = watchers.Watcher.on_response
-
-    def on_response(watcher: watchers.Watcher, response: WatchResponse) -> None:
-        if not (response.events and watcher.sim.world.chance(0.002)):
-            original(watcher, response)
-
-    patch.setattr(watchers.Watcher, "on_response", on_response)
-
-
-def watch_resumed_one_late(patch: Patch) -> None:
-    original = watchers.Watcher.request
-
-    def request(watcher: watchers.Watcher) -> bytes:
-        owed, watcher.next = watcher.next, watcher.next + (watcher.next > 0)
-        body = original(watcher)
-        watcher.next = owed
-        return body
-
-    patch.setattr(watchers.Watcher, "request", request)
 
 
 def log_cut_above_the_flush(patch: Patch) -> None:
@@ -356,17 +361,18 @@ def table_reused_under_a_reader(patch: Patch) -> None:
 
 def half_an_entry_flushed(patch: Patch) -> None:
     """A flush commits the applied index and the other numbers first, and then the records."""
-    original = databases.Database.write
+    original = Flusher._start
 
-    def write(database: databases.Database, table: Memtable) -> int:
-        with database.store.clone().begin_write() as whole, database.store.begin_write() as txn:
-            table.write_to(whole)
+    def start(flusher: Any) -> None:
+        original(flusher)
+        lower = flusher.database.store
+        with lower.clone().begin_write() as whole, lower.begin_write() as txn:
+            flusher.store.tables[-1].write_to(whole)
             for key, value in whole.items(TREE_META):
                 txn.put(TREE_META, key, value)
             txn.commit()
-        return original(database, table)
 
-    patch.setattr(databases.Database, "write", write)
+    patch.setattr(Flusher, "_start", start)
     # The table hides the gap from readers, so only a crash between the two commits shows it.
     patch.setattr(faults, "TABLE_POINTS", ["flush-written"])
 
@@ -436,21 +442,18 @@ def login_survives_a_new_password(patch: Patch) -> None:
 
 
 def users_forgotten_in_a_snapshot(patch: Patch) -> None:
-    patch.setattr(folder, "database_of", without(TREE_AUTH))
+    lose_in_snapshots(patch, TREE_AUTH)
 
 
 def read_allowed_after_revocation(patch: Patch) -> None:
-    """A gateway keeps allowing a read after the permission has been revoked."""
-    original = Users.may_read
-    allowed: set[tuple[Users, int, bytes]] = set()
+    """A gateway keeps the permissions that it has cached when they change."""
+    patch_class(patch, gateway, Admission, use_snapshot=lambda admission, reader: (
+        0 if admission.on else Admission.use_snapshot(admission, reader)))
 
-    def may_read(users: Users, user: int, body: bytes) -> int:
-        code = original(users, user, body)
-        if code == Code.OK:
-            allowed.add((users, user, body))
-        return Code.OK if (users, user, body) in allowed else code
 
-    patch.setattr(Users, "may_read", may_read)
+def aim(seconds: int, *kinds: str, **options: object) -> dict[str, Any]:
+    """Returns the options of a short run of three members, with only these kinds of faults."""
+    return {"founders": 3, "faulty_us": seconds * SECOND, "only": kinds, **options}
 
 
 BUGS: list[Callable[[Patch], None]] = [
@@ -482,8 +485,6 @@ BUGS: list[Callable[[Patch], None]] = [
     half_an_entry_flushed,
     commit_index_ahead_of_the_log,
     chunks_written_in_arrival_order,
-    watch_response_lost,
-    watch_resumed_one_late,
     raft_bugs.responses_sent_before_the_sync,
     raft_bugs.applied_before_durable,
     raft_bugs.old_term_committed,
@@ -493,6 +494,9 @@ BUGS: list[Callable[[Patch], None]] = [
     raft_bugs.read_before_the_term_commits,
     raft_bugs.conflict_not_truncated,
     sole_voter_reads_without_waiting,
+    barrier_index_not_awaited,
+    older_barrier_accepted,
+    resent_write_reported_as_failed,
     read_joins_an_older_round,
     incomplete_snapshot_accepted,
     raft_bugs.two_changes_in_flight,
@@ -504,17 +508,38 @@ BUGS: list[Callable[[Patch], None]] = [
 # No seed can catch this change. A configuration takes effect when it commits, and the sole-voter
 # flag is stored before that commit index is sent. Until then, no other member can commit.
 HARMLESS: list[Callable[[Patch], None]] = [sole_voter_flag_cleared_late]
+LAGGING = aim(20, "fall_behind")
+DAMAGE = aim(20, "damage", "kill")
 OPTIONS: dict[Callable[[Patch], None], dict[str, Any]] = {
-    higher_start_count_not_refused: {"founders": 3, "faulty_us": 20 * SECOND},
-    watch_response_lost: {"faulty_us": 20 * SECOND},    # caught only at the end of a run
-    watch_resumed_one_late: {"faulty_us": 20 * SECOND},
+    fed_while_a_snapshot_is_saved: LAGGING,
+    barrier_without_a_round: aim(10, "isolated_leader"),
+    installed_before_the_record_is_durable: aim(30, "fall_behind", "crash_at"),
+    vote_not_persisted: aim(10, "kill"),
+    sessions_forgotten_in_a_snapshot: LAGGING,
+    stored_bytes_forgotten_in_a_snapshot: LAGGING,
+    no_pre_vote_check: {"pre_vote": True},
+    replaced_entry_applied: aim(15, "isolated_leader"),
+    quarantined_votes: DAMAGE,
+    quarantined_acknowledges: DAMAGE,
+    quarantined_leads: DAMAGE,
+    quarantine_lost_on_restart: DAMAGE,
+    older_copy_not_refused: aim(20, "old_disk"),
+    higher_start_count_not_refused: aim(20, "old_disk"),
+    start_counts_not_recorded: aim(5, "kill"),
+    half_an_entry_flushed: aim(20, "crash_at_table"),
+    chunks_written_in_arrival_order: aim(20, "fall_behind", "lossy"),
+    raft_bugs.two_changes_in_flight: aim(20, "change_members"),
     sole_voter_reads_without_waiting: {"founders": 1},
     sole_voter_flag_cleared_late: {"founders": 1},
-    no_pre_vote_check: {"pre_vote": True},
-    revoked_role_stays: {"users": True, "faulty_us": 20 * SECOND},
-    login_survives_a_new_password: {"users": True},
-    users_forgotten_in_a_snapshot: {"users": True},
-    read_allowed_after_revocation: {"users": True},
+    barrier_index_not_awaited: aim(5, "slow_applier"),
+    older_barrier_accepted: aim(10, "late_barrier"),
+    resent_write_reported_as_failed: aim(6, "resent_to_a_full_disk", founders=1),
+    read_joins_an_older_round: aim(20, "delayed_leader"),
+    incomplete_snapshot_accepted: LAGGING,
+    revoked_role_stays: aim(10, "transfer", users=True),
+    login_survives_a_new_password: aim(20, "transfer", users=True),
+    users_forgotten_in_a_snapshot: {**LAGGING, "users": True},
+    read_allowed_after_revocation: aim(20, "transfer", users=True),
 }
 
 

@@ -8,15 +8,14 @@ At every step:
 
 At the end, the applied entries are replayed through the reference model (tests/oracle). A write's
 response must equal the model's for its (session, sequence), and a read's must equal the model's at
-its revision. No response may be older than one that arrived before its request started. With
-revisions as the order, this is an exact check of linearizability. `watchers` compares watch events
-with the same history.
+its revision. A write that a gateway has refused must not be in the log. No response may be older
+than one that arrived before its request started. With revisions as the order, this is an exact
+check of linearizability. `watchers` compares watch events with the same history.
 """
 
 from __future__ import annotations
 
-from collections import defaultdict
-from dataclasses import replace
+from collections import Counter, defaultdict
 from typing import TYPE_CHECKING, Any
 
 from kvnode._core.raft.codec import encode_message
@@ -41,11 +40,22 @@ from kvnode.base.ids import MemberID
 from kvnode.base.limits import REQUEST_WORK_MAX
 from kvnode.net.members import decode_members
 from kvnode.net.peer_frames import Started, starts_of
+from kvnode.proto import kvnodepb_pb2 as kvnodepb
 from kvnode.proto import rpc_pb2 as pb
 from kvnode.raft.quorum import VoteResult, tally
 from tests.ext.codec_probe import parse_batch
 from tests.oracle.mvcc import Refused
-from tests.oracle.requests import Alarm, Group, GroupResult, Range, Txn, header
+from tests.oracle.requests import (
+    Alarm,
+    Group,
+    GroupResult,
+    Range,
+    Request,
+    SessionOpen,
+    Txn,
+    UserChange,
+    header,
+)
 from tests.oracle.state_machine import StateMachine
 from tests.sim import watchers
 from tests.sim.world import Crashed
@@ -81,7 +91,10 @@ class Checks:
         self.last_applied = 0
         self.applied_in: dict[int, int] = {}   # the highest index applied in each term
         self.hashes: dict[int, int] = {}
-        self.groups: dict[tuple[object, ...], Group] = {}
+        self.requests: dict[tuple[int, bytes], Request] = {}
+        self.open_attempts: Counter[tuple[int, int, int]] = Counter()
+        """The attempts that were not refused, by gateway, session and sequence."""
+        self.logged_attempts: dict[tuple[int, int, int], set[int]] = defaultdict(set)   # slots
         self.acknowledged: dict[int, tuple[int, int, int]] = {}
         self.promised: dict[int, dict[int, int]] = defaultdict(dict)
         self.published: dict[int, list[tuple[int, int]]] = defaultdict(list)   # index, starts
@@ -92,13 +105,9 @@ class Checks:
     def fail(self, text: str) -> None:
         raise self.sim.violated(text)
 
-    def record_group(self, group: Group) -> None:
-        """Records a proposed group, so that the replay can look it up from a log entry."""
-        self.groups[self.name(group.session, group.sequence, group.requests[0].encode())] = group
-
-    @staticmethod
-    def name(session: int, sequence: int, body: bytes) -> tuple[object, ...]:
-        return (session, sequence) if session else (0, body)
+    def record(self, request: Request) -> None:
+        """Records a client's request, so that the replay can look it up from a log entry."""
+        self.requests[request.kind, request.encode()] = request
 
     # --- at every step --------------------------------------------------------------------------
 
@@ -352,12 +361,7 @@ class Checks:
                 continue
             for raw in parse_batch(entry.data):
                 self.check_reads(model, reads.pop(model.mvcc.revision, []))
-                group = replace(
-                    self.group_of(raw),
-                    member=raw["member"], incarnation=raw["incarnation"], slot=raw["slot"],
-                    user=raw["user"], stored_max=raw["stored_max"],
-                )
-                result = model.group(group)
+                result = model.group(self.group_of(raw))
                 key = (raw["session"], raw["sequence"])
                 if key in writes and key not in executed and result.state == 0:
                     executed.add(key)
@@ -376,12 +380,24 @@ class Checks:
             self.fail(f"writes acknowledged but never executed: {sorted(missing)[:5]}")
 
     def group_of(self, raw: dict[str, Any]) -> Group:
-        """Returns the model's form of a group that a client or a member proposed."""
-        kind, body = raw["requests"][0]
+        """Returns the model's form of a group in the log. No gateway may have refused it."""
+        attempt = (raw["incarnation"], raw["session"], raw["sequence"])
+        self.logged_attempts[attempt].add(raw["slot"])
+        if raw["flags"] and len(self.logged_attempts[attempt]) > self.open_attempts[attempt]:
+            self.fail(f"member {raw['member']} refused write {raw['sequence']} of session "
+                      f"{raw['session']}, but it is in the log")
+        requests = [self.request_of(kind, body) for kind, body in raw["requests"]]
+        return Group(**{**raw, "requests": requests}, client=bool(raw["flags"]))
+
+    def request_of(self, kind: int, body: bytes) -> Request:
+        """Returns the model's form of a request that a client or a member proposed."""
         if kind == Kind.QUARANTINE:
             asked = pb.AlarmRequest.FromString(body)
-            return Group([Alarm(asked.action, asked.memberID, asked.alarm, Kind.QUARANTINE)])
-        return self.groups[self.name(raw["session"], raw["sequence"], body)]
+            return Alarm(asked.action, asked.memberID, asked.alarm, Kind.QUARANTINE)
+        if kind == Kind.SESSION_OPEN:
+            opening = kvnodepb.SessionOpen.FromString(body)
+            return SessionOpen(opening.session, opening.gateway)
+        return UserChange(Kind.TOKENS, body) if kind == Kind.TOKENS else self.requests[kind, body]
 
     def check_write(self, operation: Operation, result: GroupResult) -> None:
         code, kind, body = result.results[0]

@@ -1,8 +1,8 @@
 """Simulated clients, which record their requests and responses in a history.
 
-A client has a session and runs one operation at a time. A write that times out is retried at a
-random member with the same (session, sequence), and must be executed only once. A read that times
-out is abandoned.
+A client has a session and runs one operation at a time. A write that times out or is refused is
+retried at a random member with the same (session, sequence), and must be executed only once. Such a
+read is abandoned.
 """
 
 from __future__ import annotations
@@ -11,17 +11,7 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
 from kvnode.base.codes import Code
-from tests.oracle.requests import (
-    Compact,
-    Compare,
-    Delete,
-    Group,
-    Put,
-    Range,
-    Request,
-    SessionOpen,
-    Txn,
-)
+from tests.oracle.requests import Compact, Compare, Delete, Put, Range, Request, SessionOpen, Txn
 from tests.sim.world import MS, SECOND
 
 if TYPE_CHECKING:
@@ -33,8 +23,11 @@ COUNTERS = [b"n/1", b"n/2"]
 CREATE, VALUE, EQUAL = 2, 4, 0   # Compare.target, Compare.result
 LARGE_BYTES = 12 << 10           # more than the smallest memtable holds
 TIMEOUT_US = 900 * MS
-REFUSED_AT_THE_GATE = -1
+RETRY_US = 100 * MS
+LOG_IN_AGAIN = -1
 """The response code for a request that the gateway dropped because it did not know the user."""
+TRY_AGAIN = -2
+"""The response code for a request that this member can't serve now."""
 
 
 @dataclass
@@ -59,14 +52,9 @@ class Operation:
     user: int = 0
     index: int = 0
 
-
-def fields_of(group: Group) -> dict[str, object]:
-    """Converts a group to the form that `build_batch` accepts."""
-    return {
-        "requests": [(request.kind, request.encode()) for request in group.requests],
-        "session": group.session, "sequence": group.sequence, "lowest": group.lowest,
-        "flags": int(group.client), "user": group.user,
-    }
+    @property
+    def opens_session(self) -> bool:
+        return isinstance(self.request, SessionOpen)
 
 
 class Client:
@@ -98,7 +86,7 @@ class Client:
     def begin(self) -> None:
         """Starts the next operation. The first one opens the session."""
         if not self.ready:
-            self.run(SessionOpen(self.session), sequence=0, opening=True)
+            self.run(SessionOpen(self.session))
             return
         random = self.sim.world.random
         roll = random.random()
@@ -136,62 +124,51 @@ class Client:
         return Txn((Compare(key, CREATE, EQUAL, number=0),),
                    (Put(key, b"created"), Range(key)), (Delete(key),))
 
-    def run(self, request: Request, sequence: int = 0, serializable: bool = False,
-            opening: bool = False) -> None:
+    def run(self, request: Request, sequence: int = 0, serializable: bool = False) -> None:
         self.current = operation = Operation(
             self.number, sequence, request, serializable, self.sim.world.now,
             session=self.session, user=self.user,
         )
-        if not opening:
+        if not operation.opens_session:
             self.sim.history.append(operation)
         if self.sim.world.chance(0.2) and not self.stays:
             self.member = self.sim.pick()
-        self.send(operation, opening)
+        self.send(operation)
 
-    def send(self, operation: Operation, opening: bool) -> None:
+    def send(self, operation: Operation) -> None:
         sim = self.sim
         self.attempt += 1
-        attempt, member = self.attempt, self.member
-        name = self.name
-        request = operation.request
-        write = operation.sequence > 0 or opening
+        attempt, member, token = self.attempt, self.member, self.token
 
         def respond(code: int, body: bytes) -> None:
-            index = member.gateway.served_index if not write else 0
-            sim.network.send(member.id, name, lambda: self.on_response(
-                operation, attempt, code, body, member.id, opening, index))
+            index = 0 if operation.sequence else member.gateway.served_index()
+            sim.network.send(member.id, self.name, lambda: self.on_response(
+                operation, attempt, code, body, member.id, index))
 
-        if write:
-            group = Group(
-                [request], session=0 if opening else self.session, sequence=operation.sequence,
-                lowest=operation.sequence, client=not opening,
-            )
-            sim.checks.record_group(group)
-            fields, token = fields_of(group), self.token
-            sim.network.send(name, member.id, lambda: member.deliver(
-                lambda: member.gateway.request(fields, respond, token)))
-        else:
-            body, token = request.encode(), self.token
-            sim.network.send(name, member.id, lambda: member.deliver(
-                lambda: member.gateway.ask(body, operation.serializable, respond, token)))
-        sim.world.after(TIMEOUT_US, lambda: self.on_timeout(operation, attempt, opening))
+        sim.checks.record(operation.request)
+        sim.network.send(self.name, member.id, lambda: member.deliver(
+            lambda: member.gateway.request(operation, respond, token)))
+        sim.world.after(TIMEOUT_US, lambda: self.on_timeout(operation, attempt))
 
-    def on_timeout(self, operation: Operation, attempt: int, opening: bool) -> None:
+    def on_timeout(self, operation: Operation, attempt: int) -> None:
         if self.current is not operation or attempt != self.attempt:
             return
         if not self.stays:
             self.member = self.sim.pick()
-        if operation.sequence or opening:
+        if operation.sequence or operation.opens_session:
             self.sim.retries += 1
-            self.send(operation, opening)
+            self.send(operation)
         else:
             self.current = None
             if not self.sim.ended:
                 self.begin()
 
     def on_response(self, operation: Operation, attempt: int, code: int, body: bytes,
-                  member: int, opening: bool, index: int) -> None:
+                  member: int, index: int) -> None:
         if self.current is not operation:
+            return
+        if code == TRY_AGAIN:
+            self.sim.world.after(RETRY_US, lambda: self.on_timeout(operation, attempt))
             return
         if code == Code.OUTCOME_UNKNOWN:
             raise self.sim.violated(
@@ -203,7 +180,9 @@ class Client:
         self.current = None
         operation.end, operation.code, operation.body = self.sim.world.now, code, body
         operation.member, operation.index = member, index
-        if opening:
+        if operation.sequence:
+            self.sim.written_at = self.sim.world.now
+        if operation.opens_session:
             self.ready = True
         else:
             self.sim.checks.on_response(operation, self.known)

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import errno
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from functools import partial
 from random import Random
 from typing import TYPE_CHECKING
@@ -27,13 +27,16 @@ DEFRAG_POINTS = ["defrag-copy", "defrag-copied", "defrag-caught", "defrag-switch
 SNAPSHOT_POINTS = ["snapshot-chunk", "snapshot-sent", "snapshot-saved", "snapshot-durable",
                    "snapshot-install", "install", "installed"]
 OLD_DISK_US = 6 * SECOND
+FREQUENT_SECONDS = 2
+OUTAGE_US = 3 * SECOND      # without an acknowledged write
 
 
 class Faults:
     """Injects the faults of one run until `stop` is called."""
 
-    def __init__(self, sim: Simulation) -> None:
+    def __init__(self, sim: Simulation, only: Collection[str]) -> None:
         self.sim = sim
+        self.only = only
         self.world = sim.world
         self.network = sim.network
         self.ended = False
@@ -53,8 +56,14 @@ class Faults:
             (self.kill_applier, 10), (self.freeze_applier, 14), (self.damage, 25),
             (traps.isolated_leader, 25), (traps.delayed_leader, 25), (traps.frozen_leader, 35),
             (traps.split_during_change, 30), (self.defragment, 14),
-            (self.crash_at_table, 6), (self.full_disk, 20),
+            (self.crash_at_table, 6), (self.full_disk, 20), (self.full_log_disk, 30),
+            (self.fall_behind, 40), (traps.late_barrier, 25), (traps.resent_to_a_full_disk, 25),
         ]
+        if self.only:
+            named = {kind.__name__: kind for kind, _ in kinds}
+            for name in self.only:
+                self.schedule(named[name], FREQUENT_SECONDS)
+            return
         random = self.world.random
         for kind, seconds in kinds:
             if random.random() < 0.35:
@@ -66,12 +75,17 @@ class Faults:
         self.world.after(random.randrange(5, 50) * SECOND, self.kill)
 
     def schedule(self, kind: Callable[[], None], pace: float) -> None:
-        """Injects a fault every `pace` seconds on average."""
+        """Injects a fault every `pace` seconds on average, except during a long outage.
+
+        Faults last for seconds, and there are many kinds. If they went on piling up, a run could
+        spend most of its time without a quorum, and check few operations.
+        """
 
         def now() -> None:
             if not self.ended:
                 self.schedule(kind, pace)
-                kind()
+                if self.world.now - self.sim.written_at < OUTAGE_US:
+                    kind()
 
         self.world.after(int(self.world.random.expovariate(1 / pace) * SECOND), now)
 
@@ -81,6 +95,7 @@ class Faults:
         self.network.restore()
         for member in self.sim.members.values():
             member.slow_disk = member.slow_applier = member.disk_full = False
+            member.log_disk_full = False
             member.crash_at = None
             member.disk.faults.clear()
             if member.frozen:
@@ -295,6 +310,16 @@ class Faults:
             self.network.isolate(member.id, others, inward=inward, outward=not inward)
             self.restore_later(self.network.cut.clear)
 
+    def fall_behind(self) -> None:
+        """Cuts a follower off for so long that it may need a snapshot."""
+        leader = self.sim.leader()
+        followers = [member for member in self.up() if member is not leader]
+        if followers and not self.network.cut:
+            self.count("follower cut off")
+            member = self.world.random.choice(followers)
+            self.network.isolate(member.id, list(self.sim.members), inward=True, outward=True)
+            self.world.after(5 * SECOND, self.network.cut.clear)
+
     def lossy(self) -> None:
         self.count("loss, duplication, delay")
         network = self.network
@@ -325,6 +350,9 @@ class Faults:
 
     def full_disk(self) -> None:
         self._for_a_while("full disk", "disk_full")
+
+    def full_log_disk(self) -> None:
+        self._for_a_while("full disk under the log", "log_disk_full")
 
     def _for_a_while(self, name: str, attribute: str) -> None:
         member = self.victim()
@@ -371,7 +399,7 @@ class Faults:
         member = self.victim()
         if member is not None and member.link is not None:
             self.count("defragmentation")
-            member.link.server.arrive(member.gateway, Frame.DEFRAG, Defrag(1).encode())
+            member.gateway.applier.send(Frame.DEFRAG, Defrag(1).encode())
             if member.crash_at is None and self.world.chance(0.3):
                 point = self.world.random.choice(DEFRAG_POINTS)
                 member.crash_at = point, self.world.chance(0.5), self.world.chance(0.3)

@@ -1,220 +1,250 @@
-"""A simulated gateway, which sends requests to consensus and returns the applier's results.
+"""The real gateway, with simulated links and clients.
 
-Pending writes are proposed again after a leader change, a snapshot install or a timeout. The
-session window makes the duplicates harmless.
+Its turns, its handling of frames and the whole path of reads and writes are the product's. The
+sockets and the services that the simulator does not use are absent.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable
-from dataclasses import astuple
-from typing import TYPE_CHECKING
+from dataclasses import dataclass
+from functools import partial
+from typing import TYPE_CHECKING, Any
 
-from kvnode._core.codec.envelope import build_batch
-from kvnode._core.shared.counters import COMMIT, SOLE
-from kvnode.base.codes import USER_NODE, Code, Kind
-from kvnode.base.versions import FORMAT
-from kvnode.net.frames import (
-    BarrierOk,
-    Defragged,
-    Frame,
-    Head,
-    Hello,
-    Leader,
-    ReadBarrier,
-    Role,
-)
-from tests.oracle.requests import decode_results
-from tests.sim.clients import REFUSED_AT_THE_GATE
-from tests.sim.links import Party
+from kvnode._core.gateway.responses import OwnResponses
+from kvnode._core.shared.counters import COMMIT, SOLE, STORED_MAX
+from kvnode.base.codes import Code
+from kvnode.net.frames import Defragged, Frame, Hello, Role
+from kvnode.net.link import Message
+from kvnode.server.gateway import gateway as real
+from kvnode.server.gateway.cluster import Cluster
+from kvnode.server.gateway.turns import Turns
+from kvnode.server.process import Start
+from tests.ext.local_clients import LocalClients
+from tests.sim.clients import LOG_IN_AGAIN, TRY_AGAIN, Operation
+from tests.sim.links import Party, Server
 from tests.sim.readers import View
 from tests.sim.users import Users
 from tests.sim.watchers import Hub
-from tests.sim.world import MS, SECOND
+from tests.sim.world import SECOND, Crashed
 
 if TYPE_CHECKING:
     from tests.sim.member import Member
 
-REPEAT_US = 700 * MS
-FORGET_US = 20 * SECOND
-NEARLY_FULL_EVERY = 16      # these proposals have a quota that only small puts fit into
+TIMEOUT_SECONDS = 2.0       # of a request; lowered, so that many faults outlast it
+NEARLY_FULL_EVERY = 16      # these writes have a quota that only small puts fit into
 NEARLY_FULL_BYTES = 200
+NOT_DONE = (Code.NO_SPACE, Code.QUARANTINED, Code.NOT_FOR_LEARNER)
+"""A refusal with one of these codes promises that the request is never executed."""
+NO_ANSWER = (Code.UNAVAILABLE, Code.TIMEOUT, Code.NO_LEADER)
 
 Reply = Callable[[int, bytes], None]
 
 
-class Gateway(Party):
-    """A gateway that starts and exits together with its member's consensus."""
+class Absent:
+    """A part of the gateway that is not simulated. It is empty, and calls to it do nothing."""
 
-    def __init__(self, member: Member) -> None:
+    def __getattr__(self, name: str) -> Absent:
+        setattr(self, name, self)
+        return self
+
+    def __call__(self, *arguments: object) -> None:
+        pass
+
+    def __bool__(self) -> bool:
+        return False
+
+
+@dataclass
+class Timer:
+    call: Callable[[], object] | None
+
+    def cancel(self) -> None:
+        self.call = None
+
+    def fire(self) -> None:
+        if self.call is not None:
+            self.call()
+
+
+class Loop:
+    """The part of asyncio's loop that a gateway uses, on its member's clock."""
+
+    def __init__(self, host: Member) -> None:
+        self.host = host
+
+    def time(self) -> float:
+        return self.host.own_clock() / SECOND
+
+    def call_soon(self, call: Callable[[], object]) -> Timer:
+        return self.call_later(0, call)
+
+    def call_later(self, seconds: float, call: Callable[..., object], *arguments: object) -> Timer:
+        timer, host = Timer(partial(call, *arguments)), self.host
+        host.later(int(seconds * SECOND / host.rate) + host.sim.world.between(10, 200), timer.fire)
+        return timer
+
+    def stop(self) -> None:
+        """The gateway has lost its session, and the supervisor starts a new one."""
+        def restart() -> None:
+            self.host.crash(power=False, alone=True)
+            self.host.sim.restart_later(self.host, power_lost=False)
+
+        self.host.sim.world.faults["exit of a gateway without its session"] += 1
+        raise Crashed(restart)
+
+
+class Link(Party):
+    """Replaces a `ReconnectingLink`. Frames arrive in order, and wait while it is `stalled`."""
+
+    server: Server
+
+    def __init__(self, gateway: Gateway, on_message: Callable[[Message], None]) -> None:
         super().__init__("gateway")
-        self.member = member
-        self.world = member.sim.world
-        self.incarnation = member.starts
-        self.slots = 0
-        self.open: dict[int, tuple[bytes, Reply, int]] = {}
-        self.read_count = 0
-        self.reads: dict[int, tuple[bytes, Reply, int]] = {}       # waiting for a read barrier
-        self.waiting: list[tuple[int, bytes, Reply, int]] = []     # waiting for the applier
-        self.served_index = 0       # the applied index of the last read
-        self.poll_scheduled = False
+        self.gateway = gateway
+        self.on_message = on_message
+        self.inbox: list[Message] = []
+        self.stalled = False
+
+    def connect(self, server: Server) -> None:
+        self.server = server
+        self.send(Frame.HELLO, Hello(Role.GATEWAY, 1, self.gateway.incarnation).encode())
+
+    def send(self, kind: int, payload: bytes) -> bool:
+        self.server.arrive(self, kind, payload)
+        return True
+
+    def take(self, kind: int, payload: bytes) -> None:
+        host = self.gateway.host
+        if host.gateway is not self.gateway:
+            return
+        if kind == Frame.DEFRAGGED and not Defragged.decode(payload).code:
+            host.sim.world.faults["defragmentation completed"] += 1
+        if not self.inbox:
+            self.gateway.loop.call_soon(self.on_readable)
+        self.inbox.append(Message(self, kind, payload))
+
+    def resume(self) -> None:
+        self.stalled = False
+        self.gateway.loop.call_soon(self.on_readable)
+
+    def on_readable(self) -> None:
+        if not self.stalled:
+            messages, self.inbox = self.inbox, []
+            for message in messages:
+                self.on_message(message)
+            self.gateway.turns.now()
+
+
+class KnownCluster(Cluster):
+    """The real view of the cluster, without its look at the machine's clock."""
+
+    def leader(self) -> int:
+        return self.reported_leader
+
+
+class Gateway(real.Gateway):
+    """A gateway that starts and exits together with the consensus of its member, `host`."""
+
+    loop: Any
+    consensus: Any
+    applier: Any
+    users: Any
+    watching: Any
+
+    def __init__(self, host: Member, start: Start) -> None:
+        self.host = host
+        self.world = host.sim.world
+        self.start = start
+        self.loop = Loop(host)
+        self.incarnation = 1 << 40 | host.starts << 16 | host.id
+        self.counters = host.counters
+        self.turns = Turns(self.loop, self.pump)
+        self.cluster = KnownCluster(start, host.counters)
+        self.cluster.timeout = TIMEOUT_SECONDS
+        self.consensus = Link(self, self.on_consensus)
+        self.applier = Link(self, self.on_applier)
+        self.view = View(host)
+        absent: Any = Absent()
+        self.http2 = self.native = self.admin = self.member = absent
+        self.hashes = self.keep_alives = absent
+        self.create_queues()
+        self.create_request_paths(OwnResponses())   # no client uses gRPC
+        self.clients = LocalClients()
+        self.writers.add(self.clients)
+        self.watching = self.hub = Hub(host)
+        self.users = Users(self) if host.sim.accounts is not None else None
+        self.writes = 0
         self.leader_since = self.world.now
-        self.view: View = View(member)
-        self.hub = Hub(member)
-        self.users = Users(self) if member.sim.accounts is not None else None
-        member.every(REPEAT_US, self.repeat)
 
     @property
     def has_database(self) -> bool:
         """False from the start of a quarantine until an applier has opened the new database."""
         return self.view.store is not None
 
-    def begin(self) -> None:
+    def run(self) -> None:
         """Connects to consensus and to the applier."""
-        self.send(Frame.HELLO, Hello(Role.GATEWAY, 1, self.incarnation).encode())
+        self.consensus.connect(self.host.server)
+        self.on_consensus_up()
         self.connect_to_applier()
+        self.turns.every(real.TICK_SECONDS, self.tick)
 
     def connect_to_applier(self) -> None:
-        """Opens a new applier's database, and sends HELLO."""
-        assert self.member.applier is not None
-        if not self.member.marked:
-            self.view.open()
-        hello = Hello(Role.GATEWAY, 1, self.incarnation)
-        self.member.applier.server.arrive(self, Frame.HELLO, hello.encode())
+        assert self.host.applier is not None
+        self.applier.inbox.clear()      # the previous applier's last frames are lost
+        self.applier.connect(self.host.applier.server)
+        self.on_applier_up()
 
-    def send(self, kind: Frame, payload: bytes) -> None:
-        self.member.server.arrive(self, kind, payload)
+    def maybe_ready(self) -> None:
+        """Does nothing, because there is no supervisor to tell."""
 
-    def take(self, kind: int, payload: bytes) -> None:
-        """Accepts a frame from consensus or from the applier."""
-        if not self.member.up or self.member.gateway is not self:
-            return
-        if kind == Frame.RESULTS:
-            self.on_results(payload)
-        elif kind == Frame.HEAD and Head.decode(payload).generation != self.view.generation:
-            self.view.open()
-        if kind in (Frame.RESULTS, Frame.HEAD):
-            self.poll()
-        else:
-            self.member.later(self.world.between(10, 100), lambda: self.on_frame(kind, payload))
-
-    def on_frame(self, kind: int, payload: bytes) -> None:
-        if kind == Frame.BARRIER_OK:
-            number, index = astuple(BarrierOk.decode(payload))
-            if number in self.reads:
-                self.wait(index, *self.reads.pop(number))
-        elif kind == Frame.INSTALLED or (kind == Frame.LEADER and Leader.decode(payload).member):
-            self.propose_again()
-        elif kind == Frame.DEFRAGGED and not Defragged.decode(payload).code:
-            self.world.faults["defragmentation completed"] += 1
+    def tick(self) -> None:
+        super().tick()
+        self.hub.has_work = True    # for progress notifications and slow watchers
+        self.turns.soon()
 
     # --- clients --------------------------------------------------------------------------------
 
-    def admit(self, token: bytes, proceed: Callable[[int], None], reply: Reply) -> None:
-        """Calls `proceed` with the token's user, or refuses the request."""
-        if self.users is None:
-            proceed(0)
+    def request(self, operation: Operation, reply: Reply, token: bytes) -> None:
+        """Handles one attempt of a client's operation, as the native port would."""
+        if self.gate.closed:
+            reply(TRY_AGAIN, b"")
+        elif self.users is None:
+            self.execute(operation, reply, 0)
         else:
-            self.users.admit(token, proceed, lambda: reply(REFUSED_AT_THE_GATE, b""))
+            self.users.admit(token, partial(self.execute, operation, reply), reply)
 
-    def request(self, group: dict[str, object], reply: Reply, token: bytes) -> None:
-        """Handles a client's write."""
-        self.admit(token, lambda user: self.propose({**group, "user": user}, reply), reply)
+    def execute(self, operation: Operation, reply: Reply, user: int) -> None:
+        request, counters, checks = operation.request, self.counters, self.host.sim.checks
+        attempt = (self.incarnation, operation.session, operation.sequence)
 
-    def ask(self, body: bytes, serializable: bool, reply: Reply, token: bytes) -> None:
-        """Handles a client's Range request."""
-        self.admit(token, lambda user: self.read(body, serializable, reply, user), reply)
+        def done(code: int, refused: bool, body: bytes) -> None:
+            if refused and code in NOT_DONE:
+                checks.open_attempts[attempt] -= 1
+            if code in NO_ANSWER or (refused and code in NOT_DONE):
+                code = TRY_AGAIN
+            elif refused and code == Code.INVALID_AUTH_TOKEN and operation.sequence:
+                code = LOG_IN_AGAIN     # the session has ended with its user's login
+            reply(code, body)
 
-    # --- writes ---------------------------------------------------------------------------------
-
-    def propose(self, group: dict[str, object], reply: Reply) -> None:
-        """Proposes a group and keeps it for retries until its result arrives."""
-        if self.member.marked:
+        if operation.opens_session:
+            self.requests.propose(
+                request.kind, request.encode(), lambda code, body: done(code, True, body), user)
             return
-        self.slots += 1
-        slot = self.slots
-        if slot % NEARLY_FULL_EVERY == 0:
-            group = {**group, "stored_max": self.member.machine.stored_bytes + NEARLY_FULL_BYTES}
-        batch = build_batch([{
-            **group, "member": self.member.id, "incarnation": self.incarnation, "slot": slot,
-        }], FORMAT)
-        self.open[slot] = (batch, reply, self.world.now)
-        self.send(Frame.PROPOSE, batch)
+        stored_max = counters.get(STORED_MAX)
+        if operation.sequence:
+            checks.open_attempts[attempt] += 1
+            self.writes += 1
+            if self.writes % NEARLY_FULL_EVERY == 0:
+                counters.set(STORED_MAX, self.host.machine.stored_bytes + NEARLY_FULL_BYTES)
+        elif not operation.serializable and counters.get(COMMIT) & SOLE:
+            self.host.sim.sole_reads += 1
+        self.clients.send(self.proposer, request.kind, request.encode(), user, operation.session,
+                          operation.sequence, done)
+        counters.set(STORED_MAX, stored_max)
+        self.turns.soon()
 
-    def propose_again(self) -> None:
-        """Resends all pending proposals, because they or their results may have been lost."""
-        for batch, _, _ in list(self.open.values()):
-            self.send(Frame.PROPOSE, batch)
-
-    def repeat(self) -> None:
-        """Resends overdue proposals and forgets very old ones."""
-        now = self.world.now
-        for batch, _, since in list(self.open.values()):
-            if now - since > REPEAT_US:
-                self.send(Frame.PROPOSE, batch)
-        self.open = {s: o for s, o in self.open.items() if now - o[2] < FORGET_US}
-        self.poll()     # for progress notifications and slow watchers
-
-    def on_results(self, results: bytes) -> None:
-        """Handles a RESULTS frame from the applier."""
-        for result in decode_results(results):
-            waiting = self.open.pop(result.slot, None)
-            if waiting is not None:
-                code, body = result.code, b""
-                if result.results:
-                    code, _, body = result.results[0]
-                elif code == Code.INVALID_AUTH_TOKEN:
-                    # The session has ended with its user's login, and its outcomes are gone.
-                    code = REFUSED_AT_THE_GATE
-                waiting[1](code, body)
-
-    # --- reads ----------------------------------------------------------------------------------
-
-    def read(
-        self, body: bytes, serializable: bool, reply: Reply, user: int = USER_NODE
-    ) -> None:
-        """Serves a Range. A sole voter uses the shared commit counter instead of a read barrier."""
-        if not self.has_database:
-            return
-        if serializable:
-            self.serve(body, reply, user)
-            return
-        commit = self.member.counters.get(COMMIT)
-        if commit & SOLE:
-            self.member.sim.sole_reads += 1
-            self.wait(commit & ~SOLE, body, reply, user)
-            return
-        self.read_count += 1
-        self.reads[self.read_count] = (body, reply, user)
-        self.send(Frame.READ_BARRIER, ReadBarrier(self.read_count).encode())
-
-    def wait(self, index: int, body: bytes, reply: Reply, user: int) -> None:
-        """Queues a read until this member has applied `index`."""
-        self.waiting.append((index, body, reply, user))
-        self.poll()
-
-    def poll(self) -> None:
-        """Schedules `on_head`, because the database may have advanced."""
-        if not self.poll_scheduled and (self.waiting or self.hub.streams):
-            self.poll_scheduled = True
-            self.member.later(self.world.between(20, 300), self.on_head)
-
-    def on_head(self) -> None:
-        self.poll_scheduled = False
-        if not self.has_database:
-            return
-        applied = self.view.snapshot().applied_index
-        self.view.end_snapshot()
-        ready = [row for row in self.waiting if row[0] <= applied]
-        self.waiting = [row for row in self.waiting if row[0] > applied]
-        for _, body, reply, user in ready:
-            self.serve(body, reply, user)
-        self.hub.turn()
-
-    def serve(self, body: bytes, reply: Reply, user: int) -> None:
-        reader = self.view.snapshot()
-        self.served_index = reader.applied_index
-        code = self.users.may_read(user, body) if self.users is not None else 0
-        response = (code, b"") if code else reader.serve(Kind.RANGE, body)
-        self.view.end_snapshot()
-        reply(*response)
+    def served_index(self) -> int:
+        """Returns the applied index of the snapshot that is answering reads."""
+        reader = self.view.reader
+        return reader.applied_index if reader is not None else 0

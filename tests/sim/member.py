@@ -85,16 +85,22 @@ class CheckedNode(Node):
 
 
 class Space:
-    """Replaces `storage/disk_space` with a disk that never fills up."""
+    """Replaces `storage/disk_space` for the log's disk, which is either empty or nearly full."""
 
     path = "a disk in memory"
-    reserve = 1 << 20
+    reserve = 6 << 10       # while it is short, consensus refuses proposals above 96 bytes
+
+    def __init__(self, member: Member) -> None:
+        self.member = member
 
     def free(self) -> int:
-        return 1 << 40
+        return self.reserve // 4 if self.low() else 1 << 40
 
     def low(self) -> bool:
-        return False
+        return self.member.log_disk_full
+
+    def text(self) -> str:
+        return "the disk is almost full"
 
     def segment_bytes(self, wanted: int) -> int:
         return wanted
@@ -129,7 +135,7 @@ class Outside:
         self.random.member = member
 
     def space(self) -> Space:
-        return Space()
+        return Space(self.member)
 
     def snapshots(self) -> Folder:
         return self.member.folder
@@ -177,7 +183,7 @@ class Member:
         self.applier: ApplierProcess | None = None   # can outlive consensus
         self.net: Net | None = None
         self.slow_disk = self.slow_applier = self.frozen = self.writing = False
-        self.disk_full = False  # only flushes notice it
+        self.disk_full = self.log_disk_full = False
         self.frozen_inbox: list[Callable[[], None]] = []
         self.crash_at: tuple[str, bool, bool] | None = None
         self.rate = sim.draw_rate()
@@ -252,14 +258,15 @@ class Member:
         hello = Hello.decode(self.server.inbox[0].payload)
         self.guard(lambda: self.begin(hello))
         if self.up:
-            self.gateway.begin()
+            self.gateway.run()
             SlowReader(self).pause()
 
     def begin(self, hello: object) -> None:
         """Creates the gateway, and starts consensus from the contents of the disk."""
-        self.gateway = Gateway(self)
+        start = self.start_parameters()
+        self.gateway = Gateway(self, start)
         self.consensus = consensus = create_consensus(
-            self.start_parameters(), self.loop, self.server, hello, Outside(self)   # type: ignore[arg-type]
+            start, self.loop, self.server, hello, Outside(self)   # type: ignore[arg-type]
         )
         node = consensus.node
         node.__class__ = CheckedNode
@@ -322,19 +329,6 @@ class Member:
     def wake_delay(self) -> int:
         """Returns the microseconds that consensus takes to react to a descriptor."""
         return self.sim.world.between(0, 60)
-
-    def every(self, period: int, call: Callable[[], None]) -> None:
-        """Runs `call` periodically until consensus exits, except while it is stopped."""
-        start_count = self.starts
-        after = self.sim.world.after
-
-        def again() -> None:
-            if self.up and self.starts == start_count:
-                after(period, again)
-                if not self.frozen:
-                    call()
-
-        after(self.sim.world.random.randrange(1, period), again)
 
     def later(self, delay: int, call: Callable[[], None]) -> None:
         """Delivers `call` after a delay, unless consensus has exited in the meantime."""

@@ -16,6 +16,9 @@ def run_seed(seed: int) -> Report | str:
         return Simulation(seed).run()
     except SafetyError as error:
         return str(error)
+    except Exception as error:
+        error.add_note(f"`make sim SEED={seed}` repeats this")
+        raise
 
 
 def run_many(seeds: range, seconds: float, jobs: int) -> Iterator[Report | str]:
@@ -27,7 +30,7 @@ def run_many(seeds: range, seconds: float, jobs: int) -> Iterator[Report | str]:
             if time.monotonic() > end:
                 return
         return
-    block = 4 * jobs
+    block = 2 * jobs
     with multiprocessing.get_context("spawn").Pool(jobs) as pool:
         for at in range(0, len(seeds), block):
             yield from pool.imap(run_seed, seeds[at : at + block])

@@ -9,6 +9,7 @@ from __future__ import annotations
 import itertools
 import logging
 from collections import Counter
+from collections.abc import Collection
 from dataclasses import dataclass
 
 from kvnode._core.raft.configuration import Configuration
@@ -21,7 +22,7 @@ from tests.sim.checks import Checks
 from tests.sim.clients import Client, Operation
 from tests.sim.faults import Faults
 from tests.sim.member import Member
-from tests.sim.users import Administrator, MemoryAccounts, UserClient
+from tests.sim.users import Accounts, Administrator, UserClient
 from tests.sim.watchers import WATCHERS, Watcher
 from tests.sim.world import MS, SECOND, Network, SafetyError, World
 
@@ -70,14 +71,15 @@ class Simulation:
 
     def __init__(
         self, seed: int, trace: bool = False, founders: int = 0, faulty_us: int = FAULTY_US,
-        **options: object,
+        only: Collection[str] = (), **options: object,
     ) -> None:
+        """`only` names kinds of faults. They are then frequent, and no others occur."""
         self.faulty_us = faulty_us
         self.world = World(seed)
         if trace:
             self.world.trace = []
         # This choice uses no random number, so it doesn't affect the seeds without users.
-        self.accounts = MemoryAccounts() if options.pop("users", seed % 6 == 5) else None
+        self.accounts = Accounts() if options.pop("users", seed % 6 == 5) else None
         random = self.world.random
         self.drift = random.choice([0.0, 0.05, 0.3])
         self.pre_vote = bool(options.pop("pre_vote", random.random() < 0.85))
@@ -95,6 +97,7 @@ class Simulation:
         self.ended = False
         self.converged = False     # stays False if the quorum is lost for good
         self.revision = 1
+        self.written_at = 0    # when the last write was acknowledged
         self.refused = self.retries = self.elections = self.snapshots = self.changes = 0
         self.crashes = self.sole_reads = self.watch_compacted = 0
         self.watch_events = self.watch_streams = 0
@@ -112,7 +115,7 @@ class Simulation:
             self.clients = [Administrator(self, CLIENTS, self.accounts)]
             self.clients += [UserClient(self, n, self.accounts) for n in range(CLIENTS)]
         self.watchers = [Watcher(self, number) for number in range(WATCHERS)]
-        self.faults = Faults(self)
+        self.faults = Faults(self, only)
 
     def violated(self, text: str) -> SafetyError:
         return SafetyError(f"seed {self.world.seed} at {self.world.now / SECOND:.3f} s: {text}")

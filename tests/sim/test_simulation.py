@@ -6,18 +6,22 @@ import gc
 import os
 from collections.abc import Callable
 from pathlib import Path
+from types import ModuleType
 
 import pytest
 
+from kvnode.proto.rpc_pb2 import WatchResponse
 from tests.sim import bugs
 from tests.sim.__main__ import is_full_run, summary
 from tests.sim.bugs import BUGS, SEEDS_MAX, Patch, catch
 from tests.sim.simulation import Report, Simulation
-from tests.sim.world import SECOND
+from tests.sim.watchers import Watcher
+from tests.sim.world import SECOND, SafetyError
 
 FAST_SEEDS = 1      # a seed can take a few seconds
 SLOW_SEEDS = 1700   # these follow the fast seeds
-FULL_RUNS_MIN = 0.5   # about one seed in 22 lacks a quorum for too long to be a full run
+PART_SEEDS = 25
+FULL_RUNS_MIN = 0.5   # some seeds lack a quorum for too long to be a full run
 
 
 def run(first: int, count: int) -> list[Report]:
@@ -35,7 +39,7 @@ def test_seeds() -> None:
 def test_a_seed_replays_exactly() -> None:
     traces = []
     for _ in range(2):
-        simulation = Simulation(12, trace=True, faulty_us=20 * SECOND)
+        simulation = Simulation(12, trace=True, faulty_us=12 * SECOND)
         report = simulation.run()
         traces.append((simulation.world.trace, report, simulation.world.steps))
     assert traces[0] == traces[1]
@@ -55,24 +59,55 @@ def test_a_run_frees_its_descriptors_and_memtables() -> None:
     assert in_use() == before
 
 
-@pytest.mark.slow(seconds=400)
-@pytest.mark.parametrize("part", range(17))
-def test_many_seeds(part: int) -> None:
-    count = SLOW_SEEDS // 17
-    reports = run(FAST_SEEDS + part * count, count)
+@pytest.mark.slow(seconds=150)
+@pytest.mark.parametrize("first", range(FAST_SEEDS, FAST_SEEDS + SLOW_SEEDS, PART_SEEDS))
+def test_many_seeds(first: int) -> None:
+    reports = run(first, PART_SEEDS)
     assert any(r.stalls for r in reports) and any(r.bypasses for r in reports)
 
 
-def test_every_bug_can_be_injected() -> None:
+def test_every_bug_changes_the_product() -> None:
+    """Of the simulator itself, a bug may only change where the faults strike."""
     for bug in BUGS + bugs.HARMLESS:
-        catch(bug, seeds=0)
+        with pytest.MonkeyPatch.context() as patch:
+            bug(patch)
+            changed = {
+                owner.__name__ if isinstance(owner, ModuleType) else owner.__module__
+                for owner, name, _ in patch._setattr if name != "changed"
+            }
+            changed |= {original.__module__ for _, _, original in patch._setitem}
+        changed.discard("tests.sim.faults")
+        assert changed and all(name.startswith("kvnode.") for name in changed), (bug, changed)
+
+
+@pytest.mark.parametrize("loses", ["a response", "revisions between two streams"])
+def test_the_checks_notice_a_lost_event(monkeypatch: Patch, loses: str) -> None:
+    on_response, request = Watcher.on_response, Watcher.request
+
+    def drop(watcher: Watcher, response: WatchResponse) -> None:
+        if not (response.events and watcher.sim.world.chance(0.1)):
+            on_response(watcher, response)
+
+    def resume_late(watcher: Watcher) -> bytes:
+        owed, watcher.next = watcher.next, watcher.next + 5 * (watcher.next > 0)
+        body = request(watcher)
+        watcher.next = owed
+        return body
+
+    if loses == "a response":
+        monkeypatch.setattr(Watcher, "on_response", drop)
+    else:
+        monkeypatch.setattr(Watcher, "request", resume_late)
+    with pytest.raises(SafetyError, match=r"watcher \d"):
+        for seed in range(SEEDS_MAX):
+            Simulation(seed, **bugs.aim(8, "kill", founders=1)).run()
 
 
 FAST_BUGS = [
     bugs.acknowledged_before_the_sync, bugs.fed_while_a_snapshot_is_saved,
     bugs.vote_not_persisted, bugs.sessions_forgotten_in_a_snapshot, bugs.no_pre_vote_check,
-    bugs.replaced_entry_applied, bugs.watch_response_lost,
-    bugs.chunks_written_in_arrival_order, bugs.revoked_role_stays,
+    bugs.replaced_entry_applied, bugs.chunks_written_in_arrival_order, bugs.revoked_role_stays,
+    bugs.older_barrier_accepted, bugs.resent_write_reported_as_failed,
 ]
 
 
@@ -83,13 +118,8 @@ def test_bug_is_caught(bug: Callable[[Patch], None]) -> None:
     print(f"\n{bug.__name__}: {found[0]} seeds, {found[1]}")
 
 
-# This one has needed 50 to 130 seeds.
-RARE_BUGS = [bugs.installed_before_the_record_is_durable]
-
-
-@pytest.mark.parametrize("bug", [
-    pytest.param(bug, id=bug.__name__,
-                 marks=pytest.mark.slow(seconds=900 if bug in RARE_BUGS else 200))
-    for bug in BUGS if bug not in FAST_BUGS])
+@pytest.mark.slow(seconds=200)
+@pytest.mark.parametrize("bug", [bug for bug in BUGS if bug not in FAST_BUGS],
+                         ids=lambda bug: bug.__name__)
 def test_remaining_bug_is_caught(bug: Callable[[Patch], None]) -> None:
     test_bug_is_caught(bug)

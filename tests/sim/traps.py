@@ -15,6 +15,7 @@ from kvnode._core.raft.configuration import Change, ChangeType
 from kvnode._core.raft.errors import ProposalRefusedError
 from kvnode._core.raft.types import Role
 from kvnode.base.ids import MemberID
+from kvnode.net.frames import Frame
 from tests.sim.world import MS, SECOND
 
 if TYPE_CHECKING:
@@ -109,6 +110,56 @@ class Traps:
         self.pin_readers(leader, asleep + SECOND // 2)
         self.world.after(asleep, wake)
         self.world.after(asleep + SECOND // 2, self.network.cut.clear)
+
+    # --- gateways -------------------------------------------------------------------------------
+
+    def late_barrier(self) -> None:
+        """The reply to a read barrier arrives after the gateway has given up on it.
+
+        The member is cut off meanwhile, so it lacks the writes that the next reads must see.
+        """
+        leader, member = self.leader(), self.faults.victim()
+        if leader is None or member is None or self.network.cut:
+            return
+        self.faults.count("late reply to a read barrier")
+        link, reading = member.gateway.consensus, member.gateway.reading
+        link.stalled = True
+        end = self.world.now + 5 * SECOND
+        self.pin_readers(member, 4 * SECOND)
+
+        def poll(barrier: int) -> None:
+            if self.faults.ended or self.world.now > end or 0 < barrier < reading.barrier:
+                link.resume()
+                self.world.after(100 * MS, self.network.cut.clear)
+                return
+            if not barrier and any(message.kind == Frame.BARRIER_OK for message in link.inbox):
+                barrier = reading.barrier
+                self.cut_off(member)
+            self.world.after(50 * MS, partial(poll, barrier))
+
+        poll(0)
+
+    def resent_to_a_full_disk(self) -> None:
+        """Writes are executed, but their results are lost with the applier, and the disk fills up.
+
+        The gateway resends them to the next applier, and consensus refuses the copies.
+        """
+        leader = self.sim.leader()
+        if leader is None or leader.link is None:
+            return
+        self.faults.count("writes resent to a full disk")
+        link, applier = leader.gateway.applier, leader.link
+        link.stalled = True
+
+        def strike() -> None:
+            if leader.link is applier and not self.faults.ended:
+                leader.lose_applier()
+                link.inbox.clear()
+                leader.log_disk_full = True
+                self.world.after(2 * SECOND, partial(setattr, leader, "log_disk_full", False))
+            link.resume()
+
+        self.world.after(500 * MS, strike)
 
     # --- two quorums ----------------------------------------------------------------------------
 

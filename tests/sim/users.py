@@ -16,18 +16,18 @@ from typing import TYPE_CHECKING
 
 from google.protobuf.message import Message
 
-from kvnode._core.admission.admission import Admission, Login
-from kvnode.base.codes import USER_NODE, USER_UNRESOLVED, Code, Kind, Need
+from kvnode._core.admission.admission import Login
+from kvnode.base.codes import USER_UNRESOLVED, Code, Kind, Need
 from kvnode.proto import auth_pb2 as authpb
 from kvnode.proto import rpc_pb2 as pb
 from kvnode.server.gateway.stored_users import StoredUsers
 from kvnode.server.gateway.tokens import SimpleTokens
-from tests.oracle.requests import Compact, Group, Range, Request, SessionOpen, UserChange
-from tests.sim.clients import REFUSED_AT_THE_GATE, TIMEOUT_US, Client, Operation, fields_of
+from tests.oracle.requests import Compact, Range, Request, UserChange
+from tests.sim.clients import LOG_IN_AGAIN, TIMEOUT_US, TRY_AGAIN, Client, Operation
 from tests.sim.world import MS, SECOND
 
 if TYPE_CHECKING:
-    from tests.sim.gateway import Gateway
+    from tests.sim.gateway import Gateway, Reply
     from tests.sim.simulation import Simulation
 
 ROOT = "root"
@@ -43,56 +43,17 @@ class Users:
 
     def __init__(self, gateway: Gateway) -> None:
         self.gateway = gateway
-        self.host = gateway.member
-        self.member = int(gateway.member.id)
-        self.admission = Admission()
+        self.host = gateway.host
+        self.admission = gateway.admission
         self.stored = StoredUsers(gateway.view)
-        self.tokens = SimpleTokens(
-            self.admission, self.stored, self, self, TOKEN_SECONDS, expires=True)   # type: ignore[arg-type]
+        self.tokens = SimpleTokens(self.admission, self.stored, gateway.cluster, gateway.requests,
+                                   TOKEN_SECONDS, expires=True)
         self.tokens.generate = lambda: f"{self.host.sim.world.random.getrandbits(64):x}"
-        self.session = self.sequence = 0
-        self.waiting: set[int] = set()
-        self.host.every(int(self.tokens.tick_seconds * SECOND), self.tick)
-
-    def leader(self) -> int:
-        return int(self.host.node.leader)
+        gateway.loop.call_soon(lambda: gateway.turns.every(self.tokens.tick_seconds, self.tick))
 
     def tick(self) -> None:
         if self.gateway.has_database:
             self.tokens.tick(self.host.own_clock() / SECOND)
-
-    # --- the gateway's own requests -------------------------------------------------------------
-
-    def propose(self, kind: Kind, body: bytes, done: Callable[[int, bytes], None]) -> None:
-        """Proposes a request in the gateway's session, so that it is executed only once."""
-        if not self.session:
-            self.open_session()
-            done(Code.UNAVAILABLE, b"")
-            return
-        self.sequence += 1
-        sequence = self.sequence
-        self.waiting.add(sequence)
-
-        def respond(code: int, body: bytes) -> None:
-            self.waiting.discard(sequence)
-            done(code, body)
-
-        self.send(Group([UserChange(kind, body)], self.session, sequence, min(self.waiting),
-                        user=USER_NODE), respond)
-
-    def open_session(self) -> None:
-        number = 1 << 40 | self.gateway.incarnation << 8 | self.member
-
-        def opened(code: int, _: bytes) -> None:
-            self.session = number if not code else 0
-
-        self.send(Group([SessionOpen(number, gateway=True)]), opened)
-
-    def send(self, group: Group, reply: Callable[[int, bytes], None]) -> None:
-        self.host.sim.checks.record_group(group)
-        self.gateway.propose(fields_of(group), reply)
-
-    # --- authentication -------------------------------------------------------------------------
 
     def user_of(self, token: bytes) -> int:
         """Returns the token's user, as `Admission.identify` does."""
@@ -105,10 +66,8 @@ class Users:
         login.used = True
         return login.user
 
-    def admit(
-        self, token: bytes, proceed: Callable[[int], None], refuse: Callable[[], None]
-    ) -> None:
-        """Calls `proceed` with the token's user, or calls `refuse`.
+    def admit(self, token: bytes, proceed: Callable[[int], None], reply: Reply) -> None:
+        """Calls `proceed` with the token's user, or replies with a refusal.
 
         This member's database may lag, so an unknown token is looked up again after a read barrier.
         """
@@ -120,30 +79,28 @@ class Users:
             proceed(user)
             return True
 
-        if not known():
-            self.gateway.read(ANY_KEY, False, lambda code, _: None if known() else refuse())
+        def caught_up(code: int, _: bytes) -> None:
+            if code or not known():
+                reply(TRY_AGAIN if code else LOG_IN_AGAIN, b"")
 
-    def may_read(self, user: int, body: bytes) -> int:
-        """Checks a Range against the permissions in the gateway's snapshot, and returns a code."""
-        request = pb.RangeRequest.FromString(body)
-        reader = self.gateway.view.snapshot()
-        return self.admission.admit_read(reader, user, request.key, request.range_end)
+        if not known():
+            self.gateway.requests.read(ANY_KEY, caught_up)
 
     def log_in(self, name: str, password: bytes, done: Callable[[int, str, int], None]) -> None:
         """Checks the password after a read barrier, then calls `done(code, token, user)`."""
 
         def caught_up(code: int, _: bytes) -> None:
-            found = self.stored.user(name)
+            found = None if code else self.stored.user(name)
             if found is None or found.record.password != password:
                 done(Code.AUTH_FAILED, "", 0)
                 return
             number = found.number
             self.tokens.issue(number, name, lambda code, token: done(code, token, number))
 
-        self.gateway.read(ANY_KEY, False, caught_up)
+        self.gateway.requests.read(ANY_KEY, caught_up)
 
 
-class MemoryAccounts:
+class Accounts:
     """State that the clients share: whether authentication is on, and recent passwords."""
 
     def __init__(self) -> None:
@@ -158,7 +115,7 @@ class UserClient(Client):
     """
 
     def __init__(
-        self, sim: Simulation, number: int, accounts: MemoryAccounts, name: str = ""
+        self, sim: Simulation, number: int, accounts: Accounts, name: str = ""
     ) -> None:
         super().__init__(sim, number)
         self.accounts = accounts
@@ -172,10 +129,10 @@ class UserClient(Client):
         else:
             self.log_in()
 
-    def send(self, operation: Operation, opening: bool) -> None:
+    def send(self, operation: Operation) -> None:
         """Without a token, logs in first like a real client. `on_login` resends the operation."""
         if self.token or not self.user:
-            super().send(operation, opening)
+            super().send(operation)
         else:
             self.log_in()
 
@@ -195,7 +152,6 @@ class UserClient(Client):
                 self.log_in()
 
         def ask() -> None:
-            assert member.gateway.users is not None
             member.gateway.users.log_in(self.user_name, password, respond)
 
         self.sim.network.send(self.name, member.id, lambda: member.deliver(ask))
@@ -212,12 +168,12 @@ class UserClient(Client):
             self.ready = False
             self.current = None
         if self.current is not None:
-            self.send(self.current, opening=not self.ready)
+            self.send(self.current)
         elif not self.sim.ended:
             self.begin()
 
     def on_response(self, operation: Operation, attempt: int, code: int, *rest: object) -> None:
-        if code != REFUSED_AT_THE_GATE:
+        if code != LOG_IN_AGAIN:
             if code == Code.INVALID_AUTH_TOKEN:
                 self.token = b""
             super().on_response(operation, attempt, code, *rest)      # type: ignore[arg-type]
@@ -242,7 +198,7 @@ def change(kind: Kind, message: Message) -> UserChange:
 class Administrator(UserClient):
     """Creates users and enables authentication, then keeps revoking and restoring permissions."""
 
-    def __init__(self, sim: Simulation, number: int, accounts: MemoryAccounts) -> None:
+    def __init__(self, sim: Simulation, number: int, accounts: Accounts) -> None:
         super().__init__(sim, number, accounts, ROOT)
         self.passwords = 0
         self.script: list[Request] = []

@@ -45,7 +45,7 @@ SPECS = [
 
 
 class Hub:
-    """The server side of the watches, for one run of a gateway."""
+    """Replaces `server/gateway/watches.Watching` and the streams, for one run of a gateway."""
 
     def __init__(self, member: Member) -> None:
         self.member = member
@@ -57,6 +57,7 @@ class Hub:
         )
         self.hub.identify(1, member.id)
         self.watches = WatchCalls(self.hub)
+        self.has_work = False
         self.streams: dict[int, tuple[Watcher, int]] = {}
         self.sent: dict[int, int] = {}
 
@@ -68,25 +69,21 @@ class Hub:
         self.streams[handle] = (watcher, stream)
         self.sent[handle] = 0
         self.calls.message(handle, request)
-        self.turn()
+        self.member.gateway.turns.soon()
 
     def ask(self, watcher: Watcher, stream: int, request: bytes) -> None:
         for handle, owner in self.streams.items():
             if owner == (watcher, stream):
                 self.calls.message(handle, request)
-                self.turn()
+                self.member.gateway.turns.soon()
                 return
 
     def turn(self) -> None:
         """Sends everything that the hub has ready. A slow watcher's stream stays full."""
-        member = self.member
-        if not self.streams or not member.gateway.has_database:
-            return   # watches stay open during a quarantine and resume after the repair
-        world = member.sim.world
-        more = True
+        member, watches = self.member, self.watches
+        more, self.has_work = self.has_work or watches.wants_turn, False
         while more:
-            more = self.watches.turn(member.gateway.view.snapshot(), world.now)
-            member.gateway.view.end_snapshot()
+            more = watches.turn(member.gateway.view.snapshot(), member.sim.world.now)
             more |= self.take()
 
     def take(self) -> bool:

@@ -26,7 +26,6 @@ from kvnode._core.auth.grants cimport (
     grants_set_epoch,
 )
 from kvnode._core.auth.users cimport EPOCH_FIRST
-from kvnode._core.bytes.slices cimport slice_of
 from kvnode._core.shared.codes cimport (
     CODE_INVALID_AUTH_TOKEN, CODE_OK, CODE_QUARANTINED, CODE_UNAVAILABLE, CODE_USER_EMPTY,
     KIND_TXN, NEED_KEYS, NEED_TOKEN, NEED_USER, NEED_WATCH, USER_INVALID, USER_NOBODY, USER_NODE,
@@ -106,11 +105,6 @@ cdef class Admission:
         reader = found
         self.use_snapshot(reader)
         return grants_need(&self.grants, &reader.store.ops, reader.txn, user, need)
-
-    def admit_read(self, RangeReader reader, uint32_t user, bytes key not None, bytes end not None):
-        """Calls `use_snapshot` and then `read`, for the simulator."""
-        self.use_snapshot(reader)
-        return self.read(reader, user, slice_of(key), slice_of(end))
 
     cdef int read(self, RangeReader reader, uint32_t user, kv_slice key, kv_slice end) noexcept:
         return grants_keys(&self.grants, &reader.store.ops, reader.txn, user, key, end, False)

@@ -30,7 +30,7 @@ from kvnode._core.gateway.compaction_waiters import CompactionWaiters
 from kvnode._core.gateway.grpc_kv import GrpcResponseWriter
 from kvnode._core.gateway.proposer import Proposer
 from kvnode._core.gateway.read_queue import ReadQueue
-from kvnode._core.gateway.responses import OwnResponses, ResponseWriters
+from kvnode._core.gateway.responses import OwnResponses, ResponseWriter, ResponseWriters
 from kvnode._core.shared import connection_errors
 from kvnode._core.shared.counters import QUARANTINE, READING, SharedCounters
 from kvnode.base.clock import random_u64
@@ -73,21 +73,22 @@ DRAIN_SECONDS = 1.5
 class Gateway:
     """One gateway process."""
 
+    session_requested = False
+    quarantined = False
+    is_ready = False
+    stopping = False
+    failed = False
+    applier_ready = False   # the current applier has sent its first HEAD
+    leader_known = False    # the current consensus has sent its first LEADER
+    last_leader = Leader(0, 0)
+    will_flush = False      # a turn is running and has not flushed HTTP/2 yet
+
     def __init__(self, start: Start, loop: asyncio.AbstractEventLoop) -> None:
         config = start.config
         self.start = start
         self.loop = loop
         self.incarnation = random_u64()
         self.counters = counters = SharedCounters(start.layout.counters)
-        self.session_requested = False
-        self.quarantined = False
-        self.is_ready = False
-        self.stopping = False
-        self.failed = False
-        self.applier_ready = False   # the current applier has sent its first HEAD
-        self.leader_known = False    # the current consensus has sent its first LEADER
-        self.last_leader = Leader(0, 0)
-        self.will_flush = False      # a turn is running and has not flushed HTTP/2 yet
         self.turns = turns = Turns(loop, self.turn)
         self.cluster = cluster = Cluster(start, counters)
 
@@ -103,45 +104,21 @@ class Gateway:
         self.view = view = DatabaseView(
             start.layout, config.quota_backend_bytes, counters, start.number)
 
-        self.accounts = accounts = memory.create_accounts(config)
-        self.writers = writers = ResponseWriters(accounts)
-        own = OwnResponses()
-        self.compactions = CompactionWaiters(writers)
-        writers.add(own)
-        writers.add(self.compactions)
-        self.admission = admission = Admission()
-        queue = ReadQueue(
-            writers, admission, member=start.member, cluster=start.cluster,
-            stream_bytes=config.max_request_bytes,
-        )
-        batch_max = min(ENTRY_BYTES_MAX, max(config.max_request_bytes, 16 * MIB))
-        self.proposer = proposer = Proposer(
-            writers, own, self.compactions, queue, admission,
-            member=start.member, incarnation=self.incarnation,
-            max_request_bytes=config.max_request_bytes, max_batch_bytes=batch_max,
-            max_txn_ops=config.max_txn_ops, counters=counters,
-        )
+        self.create_queues()
+        accounts, writers, admission = self.accounts, self.writers, self.admission
+        proposer, requests = self.proposer, self.requests
         self.http2 = http2 = create_http2(config, accounts, admission)
         http2.on_work = self.on_work
         http2.on_unblocked = turns.soon
         grpc = GrpcResponseWriter(http2)
-        writers.add(grpc)
-        self.gate = gate = Gate(counters, cluster, proposer, http2)
-        self.requests = requests = OwnRequests(proposer, own, turns)
-        self.proposals = OpenProposals(
-            proposer, grpc, consensus, cluster, turns, start.layout.member
-        )
-        self.reading = Reading(
-            queue, view, counters, consensus, cluster, turns, config.force_read_barrier
-        )
-        view.reading.append(queue.lowest_reading)
+        self.create_request_paths(grpc)
         self.hashes = Hashes(view, turns)
         self.users = users = Users(
             admission, view, counters, cluster, requests, turns, config, start.number
         )
         self.member = member = Member(
-            start, counters, cluster, gate, view, turns, requests, consensus, applier, self.hashes,
-            users,
+            start, counters, cluster, self.gate, view, turns, requests, consensus, applier,
+            self.hashes, users,
         )
         http2.on_parked = lambda number, generation: member.barrier(
             lambda code: http2.unpark(number, generation, code))
@@ -157,7 +134,7 @@ class Gateway:
             if config.zmq_key_file else None, cluster.leader, self.proposals.is_moving,
         )
         self.admin = NativeAdmin(
-            self.native.conns, member, self.keep_alives.calls, admission, accounts, batch_max
+            self.native.conns, member, self.keep_alives.calls, admission, accounts, self.batch_max
         )
         certificates = None
         if config.client_tls.used:
@@ -172,6 +149,43 @@ class Gateway:
         mode, kept = config.compaction()
         if kept and start.number == 0:
             turns.while_serving(lambda: compact_periodically(mode, kept, member))
+
+    def create_queues(self) -> None:
+        """Create the compiled parts that hold requests and responses."""
+        start, config = self.start, self.start.config
+        self.accounts = memory.create_accounts(config)
+        self.writers = writers = ResponseWriters(self.accounts)
+        own = OwnResponses()
+        self.compactions = CompactionWaiters(writers)
+        writers.add(own)
+        writers.add(self.compactions)
+        self.admission = Admission()
+        self.reads = ReadQueue(
+            writers, self.admission, member=start.member, cluster=start.cluster,
+            stream_bytes=config.max_request_bytes,
+        )
+        self.batch_max = min(ENTRY_BYTES_MAX, max(config.max_request_bytes, 16 * MIB))
+        self.proposer = Proposer(
+            writers, own, self.compactions, self.reads, self.admission,
+            member=start.member, incarnation=self.incarnation,
+            max_request_bytes=config.max_request_bytes, max_batch_bytes=self.batch_max,
+            max_txn_ops=config.max_txn_ops, counters=self.counters,
+        )
+        self.requests = OwnRequests(self.proposer, own, self.turns)
+
+    def create_request_paths(self, grpc: ResponseWriter) -> None:
+        """Create the parts that decide when a request is admitted, resent and served."""
+        cluster, turns = self.cluster, self.turns
+        self.writers.add(grpc)
+        self.gate = Gate(self.counters, cluster, self.proposer, self.http2)
+        self.proposals = OpenProposals(
+            self.proposer, grpc, self.consensus, cluster, turns, self.start.layout.member
+        )
+        self.reading = Reading(
+            self.reads, self.view, self.counters, self.consensus, cluster, turns,
+            self.start.config.force_read_barrier,
+        )
+        self.view.reading.append(self.reads.lowest_reading)
 
     # --- start-up -------------------------------------------------------------------------------
 
@@ -192,7 +206,7 @@ class Gateway:
     def open_session(self) -> None:
         """Register this incarnation's session through the log."""
         self.session_requested = True
-        session = random_u64()
+        session = self.incarnation
 
         def opened(code: int, body: bytes) -> None:
             if code == Code.NO_SPACE:

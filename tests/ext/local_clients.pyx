@@ -1,0 +1,56 @@
+# distutils: language = c++
+"""In-process clients of a gateway's proposer, for the simulator. They replace the native port."""
+
+from libc.stdint cimport uint8_t, uint32_t, uint64_t
+
+from kvnode._core.bytes.buf cimport kv_buf, kv_buf_clear, kv_buf_free
+from kvnode._core.codec.envelope cimport STATE_REFUSED
+from kvnode._core.gateway.proposer cimport Origin, Proposer
+from kvnode._core.gateway.responses cimport RequestHandle, ResponseWriter
+from kvnode._core.shared.codes cimport CODE_UNKNOWN_KIND
+
+
+cdef class LocalClients(ResponseWriter):
+    """Passes each response to its request's callback at once."""
+
+    cdef kv_buf body
+    cdef dict pending
+    cdef uint32_t last_id
+
+    def __cinit__(self):
+        self.pending = {}
+
+    def __dealloc__(self):
+        kv_buf_free(&self.body)
+
+    def send(self, Proposer proposer not None, int kind, bytes body not None, uint32_t user,
+             uint64_t session, uint64_t sequence, done):
+        """Hands over a request, and later calls `done(code, refused, body)`.
+
+        A read has the sequence 0. A write is the only open one of its session. A change of users
+        is proposed in the client's session too, so that it can be retried.
+        """
+        cdef Origin origin = Origin(session, sequence, sequence)
+        self.last_id += 1
+        self.pending[self.last_id] = done
+        cdef RequestHandle ref = self.handle(0, 0, self.last_id, len(body), 0, user)
+        cdef int code = proposer.take(&ref, kind, &origin, body, len(body))
+        if code == CODE_UNKNOWN_KIND:
+            assert proposer.add_write(ref, kind, &origin, body, len(body), 0)
+        elif code:
+            self.refuse(&ref, code)
+
+    cdef bint alive(self, const RequestHandle *ref) noexcept:
+        return True
+
+    cdef kv_buf *open_response(self, const RequestHandle *ref) except NULL:
+        kv_buf_clear(&self.body)
+        return &self.body
+
+    cdef int close_response(self, const RequestHandle *ref, int code) except -1:
+        return self.respond(ref, code, 0, self.body.p, 0 if code else self.body.n)
+
+    cdef int respond(self, const RequestHandle *ref, int code, int state, const uint8_t *p,
+                     size_t n) except -1:
+        self.pending.pop(ref.id)(code, state == STATE_REFUSED, p[:n])
+        return 0
