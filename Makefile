@@ -10,7 +10,7 @@
 # make bench-core    runs micro-benchmarks of kvnode/_core and of each stage of a put
 # make sim           replays one seed of the simulated cluster: make sim SEED=7
 # make sim-bugs      checks that the simulator catches a list of injected bugs
-# make sim-many      runs seeds for SECONDS (600) and prints what they covered
+# make sim-many      runs new seeds, or those from FIRST on, for SECONDS (600) and prints them
 # make bench-costs   measures the CPU time of the costliest requests against their budget
 # make bench-cleaning checks for 12 minutes that background work keeps up with writes
 # make fuzz          attacks every listener of a running cluster for SECONDS (600): ARGS=--help
@@ -37,7 +37,7 @@ lint: setup
 	@$(PY) tools/checks.py
 
 test: setup
-	@$(PY) -m pytest -n 5 -m "not slow and not clients and not deploy" $(ARGS)
+	@$(PY) -m pytest -n auto -m "not slow and not clients and not deploy" $(ARGS)
 
 test-slow: setup
 	@$(PY) -m pytest -m "slow and not deploy" $(ARGS)
@@ -71,7 +71,7 @@ sim: setup
 	@$(PY) -m tests.sim --seed $(or $(SEED),0) $(ARGS)
 
 sim-many: setup
-	@$(PY) -m tests.sim --seconds $(or $(SECONDS),600) --first $(or $(FIRST),0) --jobs $(or $(JOBS),1) $(ARGS)
+	@$(PY) -m tests.sim --seconds $(or $(SECONDS),600) $(if $(FIRST),--first $(FIRST)) --jobs $(or $(JOBS),1) $(ARGS)
 
 sim-bugs: setup
 	@$(PY) -m tests.sim.bugs $(ARGS)

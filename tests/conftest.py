@@ -1,35 +1,42 @@
 """Schedules tests across cores, sets timeouts for long tests, and adds server logs to failures.
 
-`make test` runs five pytest-xdist workers on two cores. Tests with real processes mostly wait, so
-three workers run most of them, one folder each. The other workers run the CPU-bound tests at a
-lower priority, heaviest first.
+`make test` runs five pytest-xdist workers for every two cores, and gives them one file at a time.
+Tests with real processes mostly wait, so three of five workers begin with those. The others run the
+CPU-bound tests at a lower priority, where they don't delay the processes.
 """
 
 from __future__ import annotations
 
+import contextlib
+import gc
+import importlib
 import os
 import signal
+from collections import Counter
 from collections.abc import Generator
 
 import pytest
 from xdist.remote import Producer
 from xdist.scheduler import LoadScopeScheduling
+from xdist.workermanage import WorkerController
 
 from kvnode._core.shared.connection_errors import rate_limit
 from tests.support.node import Node
+from tests.support.paths import ROOT
 from tests.support.process import recent_output
 
 Node.quick = True
 # A background job inherits an ignored SIGINT, and would pass that on to the commands under test.
 signal.signal(signal.SIGINT, signal.default_int_handler)
 
-PROCESSES = {      # folder: unit of work
-    "cluster": "clusters", "node": "nodes", "faults": "faults", "client": "faults"}
-HEAVY = frozenset({"tests/tools/test_lint.py", "tests/sim/test_simulation.py"})
+PROCESSES = ("tests/cluster/", "tests/node/", "tests/faults/", "tests/client/")
+WORKERS_MAX = 15      # each reserves one of the 25 blocks of ports in support/process
+HEAVY = frozenset({"tests/sim/test_simulation.py"})     # each of their tests is a unit of work
 BUILDS_ETCD = "tests/differential/test_differential.py"   # unless it is already built
 NICE = 10
 LONG_SECONDS = 60     # expected duration of a long test, unless its mark gives one
 TIMEOUT_FACTOR = 10         # a test times out after this multiple of its duration
+DECLARED_SECONDS = pytest.StashKey[dict[str, float]]()
 
 
 @pytest.fixture(autouse=True)
@@ -41,23 +48,35 @@ def fresh_log_limit() -> None:
 def scope(nodeid: str) -> str:
     """Returns the unit of work that a test belongs to."""
     file = nodeid.partition("::")[0]
-    if file in HEAVY:
-        return nodeid
-    return PROCESSES.get(file.split("/")[1], file)
-
-
-def rank(unit: str) -> int:
-    """Sorts long units first, so that no worker is left running alone at the end."""
-    if unit in PROCESSES.values():
-        return 0
-    return 1 if unit == BUILDS_ETCD else 2 if "::" in unit else 3
+    return nodeid if file in HEAVY else file
 
 
 class Scheduler(LoadScopeScheduling):
-    """Schedules each folder of process tests, each heavy test and each other file as one unit."""
+    """Gives each worker its kind of unit first. One that has lowered its priority keeps to it."""
+
+    def __init__(self, config: pytest.Config, log: Producer) -> None:
+        super().__init__(config, log)
+        self.lowered: set[WorkerController] = set()
 
     def _split_scope(self, nodeid: str) -> str:
         return scope(nodeid)
+
+    def _assign_work_unit(self, node: WorkerController) -> None:
+        lowered = node in self.lowered
+        with_processes = not lowered and int(node.gateway.id.removeprefix("gw")) % 5 < 3
+        fitting = [unit for unit in self.workqueue if unit.startswith(PROCESSES) == with_processes]
+        if lowered and not fitting:
+            node.shutdown()
+            return
+        unit = next(iter(fitting or self.workqueue))
+        if not unit.startswith(PROCESSES):
+            self.lowered.add(node)
+        self.workqueue.move_to_end(unit, last=False)
+        super()._assign_work_unit(node)
+
+
+def pytest_xdist_auto_num_workers() -> int:
+    return min(WORKERS_MAX, (5 * len(os.sched_getaffinity(0)) + 1) // 2)
 
 
 def pytest_xdist_make_scheduler(config: pytest.Config, log: Producer) -> Scheduler:
@@ -75,10 +94,56 @@ def seconds_of(item: pytest.Item) -> float:
     return float(mark.kwargs.get("seconds", LONG_SECONDS)) if mark else 0.0
 
 
+def pytest_itemcollected(item: pytest.Item) -> None:
+    """Records the duration of each test that CI's slice may draw."""
+    if not item.get_closest_marker("deploy"):
+        item.config.stash.setdefault(DECLARED_SECONDS, {})[item.nodeid] = seconds_of(item)
+
+
+def import_own_share(config: pytest.Config) -> None:
+    """Imports a different part of the test files in each worker, which caches their bytecode.
+
+    Otherwise all workers would compile each file at the same moment, in a fresh checkout.
+    """
+    worker = getattr(config, "workerinput", None)
+    if worker and config.args == config.getini("testpaths"):
+        files = sorted(path.relative_to(ROOT) for path in ROOT.glob("tests/**/test_*.py"))
+        for file in files[int(worker["workerid"].removeprefix("gw")) :: worker["workercount"]]:
+            with contextlib.suppress(Exception, pytest.skip.Exception):     # collection reports it
+                importlib.import_module(".".join(file.with_suffix("").parts))
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_collection(session: pytest.Session) -> Generator[None, object, object]:
+    """Keeps the garbage collector away from the modules and the tests, which stay to the end."""
+    gc.disable()
+    try:
+        import_own_share(session.config)
+        return (yield)
+    finally:
+        gc.freeze()
+        gc.enable()
+
+
+def order(items: list[pytest.Item]) -> None:
+    """Sorts the heavy units first, so that no worker is left running alone at the end.
+
+    The folders take turns, so that the workers don't all run clusters at the same time.
+    """
+    ranks: dict[str, int] = {}
+    seen: Counter[str] = Counter()
+    for unit in dict.fromkeys(scope(item.nodeid) for item in items):
+        folder = unit.split("/")[1]
+        seen[folder] += 1
+        ranks[unit] = -1 if unit == BUILDS_ETCD else 0 if "::" in unit else seen[folder]
+    items.sort(key=lambda item: ranks[scope(item.nodeid)])
+
+
 @pytest.hookimpl(trylast=True)
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
     """Orders the units of work and sets the timeouts of long tests."""
-    items.sort(key=lambda item: rank(scope(item.nodeid)))
+    if "PYTEST_XDIST_WORKER" in os.environ:
+        order(items)
     for item in items:
         if (seconds := seconds_of(item)) and not item.get_closest_marker("timeout"):
             item.add_marker(pytest.mark.timeout(TIMEOUT_FACTOR * seconds))
@@ -86,7 +151,7 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
 
 def pytest_runtest_logstart(nodeid: str) -> None:
     """Lowers the priority of a worker that runs CPU-bound tests. It gets no process tests later."""
-    if "PYTEST_XDIST_WORKER" in os.environ and scope(nodeid) not in PROCESSES.values():
+    if "PYTEST_XDIST_WORKER" in os.environ and not nodeid.startswith(PROCESSES):
         os.setpriority(os.PRIO_PROCESS, 0, NICE)
 
 

@@ -1,11 +1,14 @@
 """Runs as many slow tests as fit in a time limit, in an order chosen by a commit hash.
 
     python -m tools.slow_slice HASH --minutes 12
+    python -m tools.slow_slice HASH --minutes 270 --shard 3 --shards 12
 
 The tests are shuffled by the hash and run sequentially. Each declares its duration with
 `@pytest.mark.slow(seconds=...)` (see tests/conftest.py). A test starts only if twice that time
 remains, to allow for a retry (`tools/again.py`). On a busy machine, the estimates are scaled up by
 how much the earlier tests overran. Exits with pytest's status.
+
+The shards of one hash contain every test once. A shard fails if it has to leave out a test.
 """
 
 from __future__ import annotations
@@ -20,13 +23,17 @@ import pytest
 from tests.conftest import seconds_of
 from tools import again
 
+MINUTES = 12.0
+SECONDS_MAX = 300   # of one test; it and its retry must fit into MINUTES, with time to spare
+
 
 class Slice:
     """A pytest plugin that shuffles the tests and enforces the deadline."""
 
-    def __init__(self, name: str, deadline: float) -> None:
+    def __init__(self, name: str, deadline: float, shard: int = 0, shards: int = 1) -> None:
         self.name = name
         self.deadline = deadline
+        self.shard = slice(shard, None, shards)
         self.left_out = 0
         self.longer: list[str] = []
 
@@ -34,6 +41,7 @@ class Slice:
     def pytest_collection_modifyitems(self, items: list[pytest.Item]) -> None:
         items.sort(key=lambda item: item.nodeid)
         random.Random(self.name).shuffle(items)
+        items[:] = items[self.shard]
 
     def pytest_runtestloop(self, session: pytest.Session) -> bool:
         """Replaces pytest's loop in order to leave out tests that do not fit."""
@@ -69,16 +77,18 @@ def main() -> int:
     """Runs the slice; returns pytest's exit status."""
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("hash")
-    parser.add_argument("--minutes", type=float, default=12.0)
+    parser.add_argument("--minutes", type=float, default=MINUTES)
+    parser.add_argument("--shard", type=int, default=0, help="counted from 0")
+    parser.add_argument("--shards", type=int, default=1)
+    parser.add_argument("-k", default="", help="only the tests that match, as in pytest")
     options = parser.parse_args()
     print(f"running slow tests for {options.minutes:g} minutes, seed {options.hash}", flush=True)
     again.deadline = time.monotonic() + options.minutes * 60
-    return int(
-        pytest.main(
-            ["-vv", "-m", "(slow or clients) and not deploy", "-rs", "--durations=10"],
-            plugins=[Slice(options.hash, again.deadline), again],
-        )
-    )
+    one = Slice(options.hash, again.deadline, options.shard, options.shards)
+    status = pytest.main(
+        ["-vv", "-m", "(slow or clients) and not deploy", "-k", options.k, "-rs", "--durations=10"],
+        plugins=[one, again])
+    return int(status) or int(options.shards > 1 and one.left_out > 0)
 
 
 if __name__ == "__main__":

@@ -1,4 +1,4 @@
-"""Checks the GitHub workflow with actionlint."""
+"""Checks the GitHub workflows with actionlint."""
 
 from __future__ import annotations
 
@@ -9,9 +9,9 @@ import pytest
 
 from tests.deploy.programs import program
 
-WORKFLOW = Path(__file__).resolve().parents[2] / ".github/workflows/ci.yml"
+WORKFLOWS = Path(__file__).resolve().parents[2] / ".github/workflows"
 
 
 @pytest.mark.deploy
-def test_actionlint_accepts_the_workflow() -> None:
-    subprocess.run([program("actionlint"), WORKFLOW], check=True)
+def test_actionlint_accepts_the_workflows() -> None:
+    subprocess.run([program("actionlint"), *WORKFLOWS.iterdir()], check=True)

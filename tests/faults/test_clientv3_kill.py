@@ -109,8 +109,8 @@ def test_clientv3_resumes_after_kills(tmp_path: Path) -> None:
     kill_under_client(tmp_path, rounds=20, seed=int(os.environ.get("KVNODE_SEED", 41)))
 
 
-@pytest.mark.slow(seconds=400)
-@pytest.mark.parametrize("seed", [1, 2, 3, 4])
+@pytest.mark.slow(seconds=160)
+@pytest.mark.parametrize("seed", range(1, 11))
 def test_clientv3_resumes_after_many_kills(tmp_path: Path, seed: int) -> None:
     seed = int(os.environ.get("KVNODE_SEED", seed))
-    kill_under_client(tmp_path, rounds=250, seed=seed)
+    kill_under_client(tmp_path, rounds=100, seed=seed)

@@ -220,7 +220,7 @@ def p99(times: list[float]) -> float:
     return statistics.quantiles(times, n=100)[98] if len(times) > 1 else 0.0
 
 
-@pytest.mark.slow(seconds=400)
+@pytest.mark.slow(seconds=90)
 @pytest.mark.parametrize("name", ATTACKS)
 def test_full_size_attack(full: Node, name: str) -> None:
     """One attacker adds less than 600 MiB to the node. Prints another client's latency."""

@@ -354,9 +354,9 @@ def test_three_cuts(disk: CutDisk, tmp_path: Path) -> None:
 
 
 @pytest.mark.slow(seconds=300)
-@pytest.mark.parametrize("seed", range(100, 108))
+@pytest.mark.parametrize("seed", range(100, 113))
 def test_two_hundred_cuts(disk: CutDisk, tmp_path: Path, seed: int) -> None:
-    print("\n" + cuts(disk, tmp_path, 26, 1_000_000, seed=seed, full_every=13, thorough=7))
+    print("\n" + cuts(disk, tmp_path, 16, 1_000_000, seed=seed, full_every=16, thorough=7))
 
 
 @pytest.mark.slow(seconds=120)

@@ -1,15 +1,18 @@
 """Runs the extensions' tests under AddressSanitizer and UndefinedBehaviorSanitizer.
 
-The test builds a copy of the tree with KVNODE_SANITIZE=1 and runs the unit and fuzz tests of
-`_core` in it. Any sanitizer report is a failure.
+Each test builds a part of the extensions with KVNODE_SANITIZE=1 in a copy of the tree, and runs a
+part of the unit and fuzz tests of `_core` in it. Together they run every test against every
+sanitized extension. Any sanitizer report is a failure.
 """
 
 from __future__ import annotations
 
+import math
 import os
 import shutil
 import subprocess
 import sys
+from importlib.machinery import EXTENSION_SUFFIXES
 from pathlib import Path
 
 import pytest
@@ -17,11 +20,15 @@ import pytest
 from tests.support.paths import ROOT
 
 TESTS = [
-    "tests/core", "tests/etcd_files/test_files.py", "tests/net/test_process_sockets.py",
+    *sorted(str(path.relative_to(ROOT)) for path in ROOT.glob("tests/core/**/test_*.py")),
+    "tests/etcd_files/test_files.py", "tests/net/test_process_sockets.py",
     "tests/server/gateway/test_gateway.py", "tests/state/test_lessor.py",
     "tests/storage/log/test_disk.py", "tests/storage/test_flusher.py",
 ]
-SKIPPED_PARTS = {".git", ".venv", "build", "bin", ".hypothesis", "__pycache__", ".mypy_cache"}
+TEST_PARTS = EXTENSION_PARTS = 4
+# The copy keeps the plain extensions and the generated C, but not the compiler's own results.
+SKIPPED = ("extensions", "lib.*", "temp.*", ".git", ".venv", "bin", ".hypothesis", ".*_cache",
+           "__pycache__")
 
 
 def _library(name: str) -> str:
@@ -31,20 +38,23 @@ def _library(name: str) -> str:
     return os.path.realpath(found) if os.path.isabs(found) else ""
 
 
-@pytest.mark.slow(seconds=500)
-def test_core_under_sanitizers(tmp_path: Path) -> None:
+@pytest.mark.slow(seconds=180)
+@pytest.mark.parametrize("tests", range(TEST_PARTS))
+@pytest.mark.parametrize("extensions", range(EXTENSION_PARTS))
+def test_core_under_sanitizers(tmp_path: Path, extensions: int, tests: int) -> None:
     asan, ubsan = _library("libasan.so"), _library("libubsan.so")
     if not asan or not ubsan:
         pytest.skip("gcc has no sanitizer libraries here")
     copy = tmp_path / "tree"
-
-    def ignore(_: str, names: list[str]) -> set[str]:
-        return {n for n in names if n in SKIPPED_PARTS or n.endswith(".so")}
-
-    shutil.copytree(ROOT, copy, ignore=ignore)
+    shutil.copytree(ROOT, copy, ignore=shutil.ignore_patterns(*SKIPPED))
+    sources = sorted(copy.glob("kvnode/**/*.pyx")) + sorted(copy.glob("tests/ext/*.pyx"))
+    # Neighbours stay together, because they pass each other buffers on the stack.
+    size = math.ceil(len(sources) / EXTENSION_PARTS)
+    sources = sources[extensions * size :][:size]
     environment = {
         **os.environ,
         "KVNODE_SANITIZE": "1",
+        "KVNODE_EXT": ",".join(source.stem for source in sources),
         "PYTHONPATH": str(copy),
         "PYTHONMALLOC": "malloc",
         "ASAN_OPTIONS": "detect_leaks=0:halt_on_error=1:abort_on_error=1",
@@ -54,8 +64,10 @@ def test_core_under_sanitizers(tmp_path: Path) -> None:
         [sys.executable, "setup.py", "-q", "build_ext", "--inplace", "-j", "2"],
         cwd=copy, env=environment, check=True, capture_output=True,
     )
+    for source in sources:
+        assert b"__asan_init" in source.with_suffix(EXTENSION_SUFFIXES[0]).read_bytes(), source
     done = subprocess.run(
-        [sys.executable, "-m", "pytest", "-x", "-m", "not slow", "--timeout", "1200", *TESTS],
+        [sys.executable, "-m", "pytest", "-x", "-m", "not slow", *TESTS[tests::TEST_PARTS]],
         cwd=copy, env={**environment, "LD_PRELOAD": f"{asan} {ubsan}"},
         capture_output=True, text=True,
     )

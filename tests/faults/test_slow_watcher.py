@@ -45,6 +45,7 @@ def test_late_readers_catch_up_without_another_write(tmp_path: Path) -> None:
             late.close()
 
 
-@pytest.mark.slow(seconds=1500)
-def test_one_of_a_thousand_stops_reading(tmp_path: Path) -> None:
-    check(tmp_path, 500_000, 1000)
+@pytest.mark.slow(seconds=180)
+@pytest.mark.parametrize(("puts", "watchers"), [(50_000, 1000), (500_000, 50)])
+def test_one_of_many_stops_reading(tmp_path: Path, puts: int, watchers: int) -> None:
+    check(tmp_path, puts, watchers)

@@ -18,7 +18,8 @@ import setproctitle
 LOADED = (
     "tests.support.patched_node", "kvnode.server.supervisor", "kvnode.server.gateway.gateway",
     "kvnode.server.consensus.consensus", "kvnode.server.applier.applier",
-    "tests.support.live_database",
+    "tests.support.live_database", "kvnode.cli.node", "kvnode.base.cgroup", "encodings.idna",
+    "kvnode.api.http.application", "kvnode.api.http.http1",
 )
 _context = multiprocessing.get_context("forkserver")
 _context.set_forkserver_preload(list(LOADED))

@@ -7,9 +7,11 @@ import subprocess
 import sys
 from pathlib import Path
 from types import SimpleNamespace
+from typing import Any
 
 import pytest
 
+from tests.conftest import DECLARED_SECONDS, PROCESSES, Scheduler
 from tests.support.paths import ROOT
 from tools import slow_slice
 
@@ -52,6 +54,67 @@ def test_a_test_that_fails_twice_fails_the_run(tmp_path: Path) -> None:
     done = run(tmp_path, "def test(): assert False", "-p", "tools.again")
     assert done.returncode == 1 and done.stdout.count("1 failed in") == 2, done.stdout
     assert "FLAKY" not in done.stdout
+
+
+def test_every_slow_test_fits_into_a_slice(pytestconfig: pytest.Config) -> None:
+    """It sees all tests that were collected, also those that this run leaves out."""
+    assert 2 * slow_slice.SECONDS_MAX < 60 * slow_slice.MINUTES
+    assert f"--minutes {slow_slice.MINUTES:g}\n" in (ROOT / ".ci/run").read_text()
+    declared = pytestconfig.stash[DECLARED_SECONDS]
+    too_long = [name for name, seconds in declared.items() if seconds > slow_slice.SECONDS_MAX]
+    assert not too_long, "CI would never run these tests: cut them into shorter ones"
+
+
+class Worker:
+    """The part of an xdist worker that a scheduler uses."""
+
+    shutting_down = False
+
+    def __init__(self, number: int) -> None:
+        self.gateway = SimpleNamespace(id=f"gw{number}")
+        self.given: list[int] = []
+        self.done = 0
+
+    def send_runtest_some(self, indexes: list[int]) -> None:
+        assert not self.shutting_down
+        self.given += indexes
+
+    def shutdown(self) -> None:
+        self.shutting_down = True
+
+
+@pytest.mark.parametrize(("nodes", "others"), [(20, 3), (3, 20), (20, 0), (0, 20), (1, 1)])
+def test_no_worker_starts_processes_at_a_low_priority(nodes: int, others: int) -> None:
+    files = [f"node/{n}.py" for n in range(nodes)] + [f"core/{n}.py" for n in range(others)]
+    names = [f"tests/{file}::test_{number}" for file in files for number in range(4)]
+    config: Any = SimpleNamespace(
+        getvalue=lambda _: ["5*popen"], option=SimpleNamespace(loadscopereorder=False))
+    scheduler = Scheduler(config, None)
+    workers: list[Any] = [Worker(number) for number in range(5)]
+    for worker in workers:
+        scheduler.add_node(worker)
+        scheduler.add_node_collection(worker, names)
+    scheduler.schedule()
+    # A worker runs its last test only when it knows that no other will follow.
+    while busy := [w for w in workers if w.done < len(w.given) - (not w.shutting_down)]:
+        for worker in busy:
+            worker.done += 1
+            scheduler.mark_test_complete(worker, worker.given[worker.done - 1])
+    ran = [[names[index] for index in worker.given[: worker.done]] for worker in workers]
+    assert sorted(name for one in ran for name in one) == sorted(names)
+    assert sum(map(bool, ran)) >= min(len(files), 3)
+    for one in ran:
+        with_processes = [name.startswith(PROCESSES) for name in one]
+        assert with_processes == sorted(with_processes, reverse=True)
+
+
+def test_the_shards_contain_every_test_once() -> None:
+    names, found = [f"test_{number}" for number in range(50)], []
+    for shard in range(12):
+        items = [SimpleNamespace(nodeid=name) for name in names]
+        slow_slice.Slice("12345678", 0, shard, 12).pytest_collection_modifyitems(items)
+        found += [item.nodeid for item in items]
+    assert sorted(found) == sorted(names)
 
 
 def test_a_slice_ends_in_time(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -1,0 +1,56 @@
+# Runs every slow test and every test of a client once a night, in shards. The tests run as root,
+# because power cuts and network faults need it.
+name: Nightly
+
+on:
+  schedule:
+    - cron: "23 2 * * *"
+  workflow_dispatch:
+
+permissions:
+  contents: read
+
+jobs:
+  shard:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 330
+    strategy:
+      fail-fast: false
+      matrix:
+        shard: [0, 1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11]
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+      - uses: actions/setup-python@v6
+        with:
+          python-version: "3.11"
+      - uses: actions/setup-go@v6     # the tests build etcd
+        with:
+          go-version: "1.26"
+          cache-dependency-path: "**/go.sum"
+      - run: sudo sh tools/test_packages.sh
+      - run: make setup
+      - name: slow tests
+        run: >-
+          sudo env "PATH=$PATH" .venv/bin/python -m tools.slow_slice "$GITHUB_SHA" --minutes 270
+          --shard ${{ strategy.job-index }} --shards ${{ strategy.job-total }}
+      - name: new seeds of the simulator
+        if: ${{ !cancelled() }}
+        run: make sim-many SECONDS=900 JOBS=4
+
+  deploy:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 120
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+      - uses: actions/setup-python@v6
+        with:
+          python-version: "3.11"
+      - uses: actions/setup-go@v6
+        with:
+          go-version: "1.26"
+          cache-dependency-path: "**/go.sum"
+      - run: sudo env "PATH=$PATH" make test-deploy
