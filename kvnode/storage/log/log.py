@@ -57,6 +57,7 @@ if TYPE_CHECKING:
     from typing_extensions import Buffer
 
 SEGMENT_BYTES_MIN = 4096
+SMALL_WRITE_BYTES = 16384   # up to this average, zero-filled segments are worth their cost
 
 
 class Log(LogEnd):
@@ -356,6 +357,8 @@ class Log(LogEnd):
         """Finish the open segment, and start the next one with a head record."""
         self.submit()
         encoder = self.encoder
+        writes = self.ticket - (self.segments[-1].head_ticket or 0) + 1
+        self.spares.fills_zeros = encoder.offset <= writes * SMALL_WRITE_BYTES
         number, first = self.segments[-1].number + 1, self.table.last + 1
         segment = Segment.in_folder(self._path, number, first, self._disk.random_u32())
         spare, segment.handle = self.spares.ready.popleft()

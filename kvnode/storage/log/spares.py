@@ -5,6 +5,9 @@ Its blocks are already allocated and written, so a sync touches no metadata. Wri
 fdatasync took 140 us (p50) in a zero-filled file, 165-187 us in an allocated one, and 194-224 us
 when appended.
 
+Zeros double the bytes that a growing log writes, and large writes gain nothing from them. So a new
+spare is only allocated while the log's writes are large.
+
 Invariants
  1. Cut segments are removed oldest first, and the folder is synced after each. The segments that
     remain after a crash are therefore consecutive.
@@ -14,6 +17,7 @@ Invariants
 
 import re
 from collections import deque
+from collections.abc import Callable
 
 from kvnode.base.failpoint import hit
 from kvnode.storage.log.disk import Disk, Job, NoSpaceError
@@ -36,6 +40,7 @@ class Spares:
         self._bytes = segment_bytes
         self._keep = keep
         self._next = 0
+        self.fills_zeros = True
         self.ready: deque[Spare] = deque()
         self.jobs: deque[tuple[bool, Job]] = deque()   # (whether it should yield a spare, job)
         self.error: OSError | None = None              # why no spare could be created
@@ -53,7 +58,8 @@ class Spares:
         self._collect(wait=False)
         while (self.error is None and self.expected() < self._keep
                and self._disk.can_spare(self._folder, self._bytes)):
-            self.jobs.append((True, self._disk.background(self._prepare, self._new_path())))
+            fill = self._disk.fill_zeros if self.fills_zeros else self._disk.allocate
+            self.jobs.append((True, self._disk.background(self._prepare, self._new_path(), fill)))
 
     def retry(self) -> None:
         """Try again after an error, such as a full disk."""
@@ -137,10 +143,10 @@ class Spares:
         self._disk.close(handle)
         self._disk.unlink(path)
 
-    def _prepare(self, path: str) -> Spare:
+    def _prepare(self, path: str, fill: Callable[[int, int], None]) -> Spare:
         handle = self._disk.open(path + FRESH, create=True)
         try:
-            self._disk.fill_zeros(handle, self._bytes)
+            fill(handle, self._bytes)
             self._disk.rename(path + FRESH, path)
             self._disk.fsync_dir(self._folder)
         except OSError:

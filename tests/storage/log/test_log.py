@@ -15,6 +15,8 @@ from hypothesis.stateful import RuleBasedStateMachine, initialize, precondition,
 
 from kvnode.base.errors import ConfigError, CorruptionError
 from kvnode.storage.log.disk import LogFailedError, NoSpaceError
+from kvnode.storage.log.log import Log
+from kvnode.storage.log.state import LogState
 from tests.oracle.log_records import ListLog
 from tests.support.logs import all_entries, entries, make, reopen, save
 from tests.support.memory_disk import MemDisk
@@ -42,6 +44,19 @@ def test_vote_survives_three_rounds_of_recycling() -> None:
     assert (log.state.term, log.state.vote, log.state.configuration) == (7, 2, b"voters 1 2 3")
     assert log.last_index == index - 1
     log.close()
+
+
+@pytest.mark.parametrize(("entry_bytes", "zero_filled"), [(1000, 6), (30_000, 0)])
+def test_a_growing_log_zero_fills_only_for_small_writes(entry_bytes: int, zero_filled: int) -> None:
+    disk = MemDisk()
+    log = Log.create(disk, "/wal", LogState(1, 2), segment_bytes=1 << 17)
+    before = disk.calls["fill_zeros"]
+    while len(log.segments) < 7:
+        save(log, [(log.last_index + 1, 1, 0, bytes(entry_bytes))])
+        assert log.spares.expected() == 1
+    assert disk.calls["fill_zeros"] - before == zero_filled
+    written = all_entries(log)
+    assert all_entries(reopen(disk.crash(), known_durable_index=log.last_index)) == written
 
 
 def test_entries_are_durable_only_once_their_ticket_completes() -> None:
