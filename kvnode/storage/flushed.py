@@ -11,7 +11,7 @@ Invariants:
 Little-endian:
 
     0  8 bytes  "KVNFLUSH"
-    8  u32      version of the storage format = 2
+    8  u32      version of the storage format = 3
     12 u64      applied index
     20 u64      applied term
     28 u64      length of data.mdb in bytes
@@ -19,7 +19,7 @@ Little-endian:
 
 Example, without the CRC: index 300 in term 2, 65,536 bytes
 
-    4b564e464c555348 02000000 2c01000000000000 0200000000000000 0000010000000000
+    4b564e464c555348 03000000 2c01000000000000 0200000000000000 0000010000000000
 """
 
 from __future__ import annotations
@@ -37,7 +37,7 @@ from kvnode.storage.files import write_durably
 
 FLUSHED = "flushed"
 MAGIC = b"KVNFLUSH"
-VERSION = 2
+VERSION = 3
 BODY = struct.Struct("<8sIQQQ")
 APPLIED = struct.Struct("<QQ")
 _FILE_OF_VERSION_1 = "checkpoint"
@@ -56,15 +56,24 @@ class Flushed(NamedTuple):
 
     @staticmethod
     def decode(data: bytes, path: str = "") -> Flushed:
-        """Errors: CorruptionError, or NewerFormatError for an intact file of a later version."""
+        """Errors: CorruptionError; ConfigError or NewerFormatError for another version."""
         body, crc = data[:-4], int.from_bytes(data[-4:], "little")
         if len(body) < 12 or not body.startswith(MAGIC) or crc32c(body) != crc:
             raise CorruptionError("the position of the last flush is damaged", path)
         if (version := int.from_bytes(body[8:12], "little")) > VERSION:
             raise NewerFormatError(path, version, VERSION)
-        if version != VERSION or len(body) != BODY.size:
+        if version < VERSION:
+            raise _older_format(Path(path).parent, version)
+        if len(body) != BODY.size:
             raise CorruptionError("the position of the last flush has a wrong header", path)
         return Flushed(*BODY.unpack(body)[2:])
+
+
+def _older_format(folder: Path, version: int) -> ConfigError:
+    return ConfigError(
+        f"{folder} has storage format {version}, and this kvnode reads format {VERSION}: start the "
+        "earlier kvnode, run `kvnode snapshot save`, and restore that snapshot into a new "
+        "directory with `kvnode snapshot restore`")
 
 
 def applied_position(txn: ReadTxn) -> tuple[int, int]:
@@ -81,10 +90,7 @@ def read_flushed(folder: Path) -> Flushed | None:
         return Flushed.decode((folder / FLUSHED).read_bytes(), str(folder / FLUSHED))
     except FileNotFoundError:
         if (folder / _FILE_OF_VERSION_1).exists():
-            raise ConfigError(
-                f"{folder} has storage format 1, and this kvnode reads format {VERSION}: start the "
-                "earlier kvnode, run `kvnode snapshot save`, and restore that snapshot into a new "
-                "directory with `kvnode snapshot restore`") from None
+            raise _older_format(folder, 1) from None
         return None
 
 

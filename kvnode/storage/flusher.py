@@ -38,7 +38,7 @@ from kvnode._core.storage.layered_store import LayeredStore
 from kvnode._core.storage.lmdb_store import LmdbStore
 from kvnode._core.storage.memtable import Memtable
 from kvnode._core.storage.paced_writes import PacedWrites
-from kvnode._core.storage.store_txn import TREE_KEYS, TREE_META, StoreError
+from kvnode._core.storage.store_txn import TREE_KEYS, TREE_META, TREE_TAILS, StoreError
 from kvnode.base.errors import DiskError
 from kvnode.base.failpoint import hit
 from kvnode.base.limits import FLUSH_PAGES_BYTES, FLUSH_SECONDS, MEMTABLE_BYTES_DEFAULT, MIB
@@ -71,6 +71,7 @@ FULL_PART = 8               # the disk is full if less than this part of its res
 # the tombstones, so a defragmentation then copies the index and one of those records.
 DELETE_INDEX_FACTOR = 3 + 2
 DELETE_KEY_BYTES = 48 + 40
+DELETE_TAIL_BYTES = DELETE_KEY_BYTES + 3 * 600      # its records repeat the first 510 bytes too
 # The index's size is known only after a flush. These bound what unflushed keys add to the estimate.
 KEY_BYTES_MAX = DELETE_INDEX_FACTOR * 1024
 ROOM_PART = 12              # of the room, for a table that may have keys without values
@@ -162,9 +163,10 @@ class LmdbDatabase:
             return max(0, pages * self.store.page_bytes - txn.used_bytes())
 
     def deletion_bytes(self) -> int:
-        index_bytes = self.store.tree_bytes(TREE_KEYS)
+        index_bytes = self.store.tree_bytes(TREE_KEYS) + self.store.tree_bytes(TREE_TAILS)
         with self.store.begin_read() as txn:
             size = DELETE_INDEX_FACTOR * index_bytes + DELETE_KEY_BYTES * txn.entries(TREE_KEYS)
+            size += DELETE_TAIL_BYTES * txn.entries(TREE_TAILS)
             if self.space.free() >= size + 2 * self.space.reserve:
                 return size
             live, entries = counts.total(txn)       # the index also has the deleted keys
@@ -337,7 +339,7 @@ class Flusher:
         database, reserve = self.database, self.database.space.reserve
         with self.store.base.begin_read() as stored, self.store.begin_read() as latest:
             used, unflushed = stored.used_bytes(), latest.used_bytes() - stored.used_bytes()
-            new_keys = latest.entries(TREE_KEYS) - stored.entries(TREE_KEYS)
+            new_keys = sum(latest.entries(t) - stored.entries(t) for t in (TREE_KEYS, TREE_TAILS))
         # A running flush has taken space for changes that still count as unflushed.
         if not self.running or free < reserve // 2:
             room = free + database.reusable_bytes() + self.retiring_bytes

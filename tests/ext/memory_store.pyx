@@ -26,16 +26,12 @@ from libc.string cimport memcpy, memset
 
 from kvnode._core.bytes.buf cimport kv_slice, kv_slice_cmp
 from kvnode._core.storage.store cimport (
-    ST_FAILED, ST_KEY_MAX, ST_NOTFOUND, ST_OK, TREE_COUNT, Store,
+    ST_FAILED, ST_KEY_MAX, ST_NOTFOUND, ST_OK, TREE_COUNT, Store, is_below,
 )
 
 from kvnode._core.storage.store_txn import ReadTxn, WriteTxn
 
 cdef enum:
-    CUR_FRESH = 0
-    CUR_AT = 1
-    CUR_END = 2
-
     ENTRY_OVERHEAD = 16     # approximate size of LMDB's node header and page slot
 
 ctypedef struct item:
@@ -56,6 +52,7 @@ ctypedef struct mem_env:
     uint64_t bytes
     bint writing
     size_t readers
+    uint64_t cursor_steps
     const char *error
 
 ctypedef struct mem_txn:
@@ -71,8 +68,8 @@ ctypedef struct mem_cur:
     mem_cur *next
     mem_cur *prev
     item *at
+    kv_slice end
     int tree
-    int state
 
 
 # ---- items and nodes ---------------------------------------------------------------------------
@@ -451,12 +448,13 @@ cdef void mem_cursor_close(void *cur) noexcept nogil:
 
 
 cdef int settle(mem_cur *c, item *it, kv_slice *k, kv_slice *v) noexcept nogil:
+    if it != NULL and not is_below(key_of(it), c.end):
+        it = NULL
     if it != NULL:
         it.refs += 1
     if c.at != NULL:
         item_drop(c.at)
     c.at = it
-    c.state = CUR_END if it == NULL else CUR_AT
     if it == NULL:
         return ST_NOTFOUND
     k[0] = key_of(it)
@@ -464,22 +462,18 @@ cdef int settle(mem_cur *c, item *it, kv_slice *k, kv_slice *v) noexcept nogil:
     return ST_OK
 
 
-cdef int mem_cursor_seek(void *cur, kv_slice key, kv_slice *k, kv_slice *v) noexcept nogil:
+cdef int mem_cursor_seek(void *cur, kv_slice start, kv_slice end, kv_slice *k,
+                         kv_slice *v) noexcept nogil:
     cdef mem_cur *c = <mem_cur *>cur
-    return settle(c, bound(c.txn.roots[c.tree], key, True, True), k, v)
-
-
-cdef int mem_cursor_first(void *cur, kv_slice *k, kv_slice *v) noexcept nogil:
-    cdef mem_cur *c = <mem_cur *>cur
-    return settle(c, edge(c.txn.roots[c.tree], False), k, v)
+    c.end = end
+    return settle(c, bound(c.txn.roots[c.tree], start, True, True), k, v)
 
 
 cdef int mem_cursor_next(void *cur, kv_slice *k, kv_slice *v) noexcept nogil:
     cdef mem_cur *c = <mem_cur *>cur
-    if c.state == CUR_FRESH:
-        return mem_cursor_first(cur, k, v)
-    if c.state == CUR_END:
+    if c.at == NULL:
         return ST_NOTFOUND
+    c.txn.env.cursor_steps += 1
     return settle(c, bound(c.txn.roots[c.tree], key_of(c.at), True, False), k, v)
 
 
@@ -514,11 +508,15 @@ cdef class MemStore(Store):
         self.ops.cursor_open = mem_cursor_open
         self.ops.cursor_close = mem_cursor_close
         self.ops.cursor_seek = mem_cursor_seek
-        self.ops.cursor_first = mem_cursor_first
         self.ops.cursor_next = mem_cursor_next
         self.ops.used_bytes = mem_used_bytes
         self.ops.entries = mem_entries
         self.ops.last_error = mem_last_error
+
+    @property
+    def cursor_steps(self):
+        """How often any cursor has moved to its next key."""
+        return (<mem_env *>self.ops.env).cursor_steps
 
     def begin_write(self):
         """Returns a WriteTxn. Fails if another one is active."""

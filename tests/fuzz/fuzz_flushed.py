@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from kvnode.base.errors import CorruptionError, NewerFormatError
+from kvnode.base.errors import ConfigError, CorruptionError, NewerFormatError
 from kvnode.storage.flushed import Flushed
 
 
@@ -10,6 +10,6 @@ def fuzz(data: bytes) -> None:
     """Decoding either refuses the bytes, or gives a value that encodes to the same bytes."""
     try:
         flushed = Flushed.decode(data)
-    except (CorruptionError, NewerFormatError):
+    except (ConfigError, CorruptionError, NewerFormatError):
         return
     assert flushed.encode() == data

@@ -15,7 +15,7 @@ from kvnode._core.mvcc import key_index, ranges, records
 from kvnode.base.errors import CorruptionError
 from tests.ext.memory_store import MemStore
 
-REVS, KEYS = 1, 2
+REVS, KEYS, TAILS = 1, 2, 9
 LONG = b"k" * 600
 
 
@@ -31,6 +31,7 @@ def fuzz(data: bytes) -> None:
     with MemStore().begin_write() as txn:
         key_index.write(txn, 2, 0, b"a", b"x" * 70_000)
         key_index.write(txn, 3, 0, LONG, b"y")
+        key_index.write(txn, 3, 1, LONG * 2, b"y")
         key_index.write(txn, 4, 0, b"a", b"z")
         target = what & 7
         if target < 3:
@@ -39,8 +40,10 @@ def fuzz(data: bytes) -> None:
             txn.put(REVS, struct.pack(">QII", 2, 0, 1), body)
         elif target == 4:
             txn.put(KEYS, b"a", body)
-        else:
+        elif target == 5:
             txn.put(KEYS, LONG[:510] + b"\0", body)
+        else:
+            txn.put(TAILS, list(txn.items(TAILS))[target - 6][0], body)
         for work in (
             lambda: key_index.get(txn, LONG),
             lambda: key_index.at(txn, b"a", 2),
@@ -50,7 +53,7 @@ def fuzz(data: bytes) -> None:
             lambda: ranges.execute(txn, b"\x0a\x01a\x20\x02", 4),
             lambda: ranges.execute(txn, b"\x0a\x01a\x12\x01\x00\x20\x03\x40\x01", 4),
             lambda: ranges.execute(txn, b"\x0a\x01a\x12\x01\x00\x28\x02\x30\x04", 4),
-            lambda: key_index.write(txn, 5, 0, LONG + b"2", b"q"),
+            lambda: key_index.write(txn, 5, 0, LONG * 3, b"q"),
             lambda: key_index.write(txn, 6, 0, b"a", b"q"),
             lambda: key_index.free(txn, 4, 0, 4),
         ):
@@ -64,8 +67,9 @@ def run(seed: int, rounds: int) -> None:
     with MemStore().begin_write() as txn:
         key_index.write(txn, 2, 0, b"a", b"x" * 70_000)
         key_index.write(txn, 3, 0, LONG, b"y", lease=3)
+        key_index.write(txn, 3, 1, LONG * 2, b"y")
         key_index.write(txn, 4, 0, b"a", b"z")
-        seeds = [v for _, v in txn.items(REVS)] + [v for _, v in txn.items(KEYS)]
+        seeds = [value for tree in (REVS, KEYS, TAILS) for _, value in txn.items(tree)]
     for _ in range(rounds):
         data = bytearray(rng.choice(seeds))
         for _ in range(rng.choice((0, 1, 1, 2, 8))):
@@ -75,7 +79,7 @@ def run(seed: int, rounds: int) -> None:
             del data[rng.randrange(len(data)) :]
         if rng.random() < 0.1:
             data += rng.randbytes(rng.randrange(100))
-        fuzz(bytes([rng.choice((0, 0x80)) | rng.randrange(6)]) + bytes(data))
+        fuzz(bytes([rng.choice((0, 0x80)) | rng.randrange(8)]) + bytes(data))
 
 
 if __name__ == "__main__":

@@ -5,7 +5,6 @@ The costs are written out as numbers, so that a change to the log format fails a
 
 from __future__ import annotations
 
-from collections import Counter
 from dataclasses import dataclass, field
 from typing import NamedTuple
 
@@ -28,12 +27,9 @@ class Budget:
     costs: list[int] = field(default_factory=list)   # of the current request's operations
     never_free: int = 0
     writeless: bool = False
-    shared: bool = False    # by the items of a batch
-    long_keys: Counter[int] = field(default_factory=Counter)    # planned puts, by hash
 
     def reset(self) -> None:
-        self.costs, self.never_free, self.long_keys = [], 0, Counter()
-        self.writeless = self.shared = False
+        self.costs, self.never_free, self.writeless = [], 0, False
 
     @property
     def exhausted(self) -> bool:

@@ -10,6 +10,9 @@ import struct
 from dataclasses import dataclass, field
 from typing import NamedTuple
 
+from kvnode._core.bytes.crc32c import crc32c
+from kvnode._core.storage.store_txn import TREE_KEYS, TREE_TAILS, ReadTxn
+
 STRIDE = 64
 
 
@@ -109,18 +112,13 @@ class Entry(NamedTuple):
     mark: int
 
 
-META = struct.Struct("<QQQQIBBH")
-
-
 def entry_of(v: Version) -> Entry:
     mark = 0 if v.value is None or len(v.value) >= 65535 else len(v.value) + 1
     return Entry(v.main, v.create, v.version, v.lease, v.sub, v.value is None, v.depth, mark)
 
 
-def encode(name: bytes, e: Entry) -> bytes:
-    """Returns the entry as TREE_KEYS stores it under `name`."""
-    if len(name) > 510:
-        return META.pack(*e)
+def encode(e: Entry) -> bytes:
+    """Returns the entry as the index stores it."""
     numbers = [e.main, e.sub]
     numbers += [] if e.deleted else [(e.main - e.create) % 2**64, e.version, e.mark]
     numbers += [e.lease] if e.lease else []
@@ -133,25 +131,56 @@ def encode(name: bytes, e: Entry) -> bytes:
     return bytes(out)
 
 
-def decode(name: bytes, value: bytes) -> list[Entry]:
-    """Returns the entries that TREE_KEYS stores under `name`."""
-    if len(name) > 510:
-        return [Entry(*fields) for fields in META.iter_unpack(value)]
+def decode(value: bytes) -> Entry:
+    """Reverses `encode`."""
     numbers = [sum((byte & 0x7F) << 7 * i for i, byte in enumerate(varint))
                for varint in re.findall(rb"[\x80-\xff]*[\x00-\x7f]", value[1:])]
     lease = numbers.pop() if value[0] & 0x80 else 0
     deleted = value[0] >> 6 & 1
     main, sub, age, version, mark = [*numbers, numbers[0], 0, 0] if deleted else numbers
-    return [Entry(main, (main - age) % 2**64, version, lease, sub, deleted, value[0] & 63, mark)]
+    return Entry(main, (main - age) % 2**64, version, lease, sub, deleted, value[0] & 63, mark)
 
 
-def tree_keys(history: History) -> dict[bytes, bytes]:
-    """Returns the expected contents of TREE_KEYS, where long keys share buckets."""
-    out: dict[bytes, bytes] = {}
-    for key in sorted(set(history.keys) - history.freed):
-        name = key if len(key) <= 510 else key[:510] + b"\0"
-        out[name] = out.get(name, b"") + encode(name, entry_of(history.keys[key][-1]))
-    return out
+class Stored(NamedTuple):
+    """An entry, and the bytes of its key that the index has. A `cut` key goes on after them."""
+
+    start: bytes
+    cut: bool
+    entry: Entry
+
+    def fits(self, key: bytes) -> bool:
+        return key.startswith(self.start) and (len(key) > len(self.start)) == self.cut
+
+
+def stored_entries(txn: ReadTxn) -> list[Stored]:
+    """Reads the whole index in order. Checks the links, and that they reach every node."""
+    nodes: dict[bytes, list[tuple[bytes, bytes]]] = {b"": list(txn.items(TREE_KEYS))}
+    for name, value in txn.items(TREE_TAILS):
+        nodes.setdefault(name[:16], []).append((name, value))
+
+    def read(node: bytes, level: int, above: bytes) -> list[Stored]:
+        found = []
+        for name, value in nodes.pop(node):
+            assert name[510:] in (b"", b"\0")
+            start = above + name[len(node) : 510]
+            if value[0] == 0xC0:
+                below = read(value[1:13] + struct.pack(">I", level + 1), level + 1, start)
+                assert value[13:] == struct.pack("<QI", len(below), crc32c(value[:21]))
+                found += below
+            else:
+                found.append(Stored(start, len(name) == 511, decode(value)))
+        return found
+
+    entries = read(b"", 0, b"")
+    assert not nodes, "no link leads to a node"
+    return entries
+
+
+def check_stored(txn: ReadTxn, history: History) -> None:
+    """Checks that the index has exactly the latest versions of the history's keys."""
+    keys = sorted(set(history.keys) - history.freed)
+    for key, stored in zip(keys, stored_entries(txn), strict=True):
+        assert stored.fits(key) and stored.entry == entry_of(history.keys[key][-1])
 
 
 def hash64(key: bytes) -> int:

@@ -323,11 +323,6 @@ class Mvcc:
             if not self.latest(req.key) or any(in_range(req.key, d.key, d.end) for d in deletes):
                 raise Refused(Code.KEY_NOT_FOUND)
             work += len(deletes)
-        if len(req.key) > 510:
-            start = req.key[:510]
-            listed = [v for v in self.visits(start + b"\0", b"\0") if v.key.startswith(start)]
-            work += (len(listed) + self.budget.long_keys[crc32c(start) % 1024]) // 2
-            self.budget.long_keys[crc32c(start) % 1024] += not self.budget.shared
         self.charge_work(work)
         return size
 
@@ -418,7 +413,6 @@ class Mvcc:
     def batch(self, req: PutBatch) -> tuple[bytes, bytes]:
         """Executes a PUT_BATCH or TXN_BATCH, whose items are refused individually."""
         self.check_alarms(writes=req.kind == Kind.PUT_BATCH)
-        self.budget.shared = True
         self.budget.writeless = not any(map(has_write, req.items))
         before, applied, refused = self.revision, 0, []
         for index, item in enumerate(req.items):

@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
+import re
 import struct
 from dataclasses import dataclass
 
 from kvnode._core.bytes.crc32c import crc32c
 
-CHUNK = 65536
-TOMBSTONE, CHUNKED = 1, 2
+TOMBSTONE = 1
 
 
 def varint(n: int) -> bytes:
@@ -44,11 +44,29 @@ class Record:
     kv: bytes
 
 
+def split(kv: bytes) -> list[bytes]:
+    """Cuts a message into the parts of its chunks. The sizes are part of the format."""
+    if len(kv) <= 1990:
+        return [kv]
+    size = re.match(rb"\x0a([\x80-\xff]*.)", kv, re.DOTALL)
+    key_end = size.end() + sum((byte & 0x7F) << 7 * i for i, byte in enumerate(size[1]))
+    numbers = re.compile(rb"(?:[\x10\x18\x20\x2a][\x80-\xff]*.){0,4}", re.DOTALL)
+    least, head, parts = numbers.match(kv, key_end).end(), 24, []
+    while kv:
+        rest = min(len(kv), (16 + head + len(kv)) % 4096)
+        if head + len(kv) > 65520:
+            take = 65520 - head
+        else:
+            take = min(rest, 654 - head) if 0 < rest <= 2580 else len(kv)
+        parts.append(kv[: max(take, least)])
+        kv, least, head = kv[len(parts[-1]) :], 0, 4
+    return parts
+
+
 def encode(r: Record) -> tuple[list[tuple[bytes, bytes]], int]:
     """Returns the record's entries in TREE_REVS and the CRC over all of them."""
-    parts = [r.kv[i : i + CHUNK] for i in range(0, len(r.kv), CHUNK)]
-    flags = r.flags | (CHUNKED if len(parts) > 1 else 0)
-    head = struct.pack("<BBBBQII", 1, flags, r.depth, 0, *r.prev, len(r.kv))
+    parts = split(r.kv)
+    head = struct.pack("<BBBBQII", 1, r.flags, r.depth, 0, *r.prev, len(r.kv))
     crc = crc32c(head + parts[0])
     out = [(struct.pack(">QII", r.main, r.sub, 0), struct.pack("<I", crc) + head + parts[0])]
     for number, part in enumerate(parts[1:], 1):
@@ -64,7 +82,7 @@ def decode(entries: list[tuple[bytes, bytes]]) -> Record:
     main, sub, _ = struct.unpack(">QII", key)
     flags, depth, prev_main, prev_sub = struct.unpack_from("<5xBBxQI", value)
     kv = value[24:] + b"".join(v[4:] for _, v in rest)
-    record = Record(main, sub, flags & ~CHUNKED, depth, (prev_main, prev_sub), kv)
+    record = Record(main, sub, flags, depth, (prev_main, prev_sub), kv)
     if encode(record)[0] != entries:
         raise ValueError("not a record")
     return record

@@ -58,7 +58,7 @@ def machine() -> Machine:
     Txn((), (Put(b"new", bytes(100_000)), *[Range(b"new")] * 10)),
     Txn((), (MARK, Range(b"a/", b"a/0100", target=4, limit=1))),
     Txn((), (MARK, Range(b"a/", b"a/0100", revision=1, count_only=True))),
-    Txn((), tuple(Put(LONG + b"%d" % n) for n in range(90))),
+    Txn((), tuple(Put(LONG * 20 + b"%d" % n) for n in range(90))),
 ], ids=["compares", "nested", "counts", "history", "deletes", "values", "gets", "own put",
         "one sort", "one old range", "long keys"])
 def test_too_much_work_is_refused_without_effect(machine: Machine, txn: Txn) -> None:
@@ -96,12 +96,13 @@ def test_a_batch_without_writes_gets_less(machine: Machine) -> None:
         assert BatchResponse.FromString(body).applied == applied
 
 
-def test_long_keys_cost_more_only_if_they_start_alike(machine: Machine) -> None:
-    assert run(machine, Txn((), tuple(Put(b"%d" % n + LONG) for n in range(90))))[0] == Code.OK
+def test_long_keys_cost_the_same_if_they_start_alike(machine: Machine) -> None:
     for n in range(200):
         run(machine, Put(LONG + b"%d" % n))
-    assert run(machine, Txn((), tuple(Put(LONG + b"%d" % n) for n in range(40))))[0] == (
-        Code.TOO_MUCH_WORK)
+    assert run(machine, Txn((), tuple(Put(b"%d" % n + LONG) for n in range(90))))[0] == Code.OK
+    work = machine.last_work
+    assert run(machine, Txn((), tuple(Put(LONG + b"%d" % n) for n in range(90))))[0] == Code.OK
+    assert machine.last_work == work
 
 
 def test_validation_has_a_bound_too(machine: Machine) -> None:

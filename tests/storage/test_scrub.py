@@ -13,7 +13,7 @@ from pathlib import Path
 import pytest
 
 from kvnode._core.storage.lmdb_store import LmdbStore
-from kvnode._core.storage.store_txn import TREE_HIST, TREE_KEYS, TREE_REVS
+from kvnode._core.storage.store_txn import TREE_HIST, TREE_KEYS, TREE_REVS, TREE_TAILS
 from kvnode.base.errors import CorruptionError, DiskError
 from kvnode.storage import scrub
 from kvnode.storage.files import InUseError
@@ -76,9 +76,9 @@ def corrupt(writer: Writer, how: str) -> None:
     """Corrupts the store. `how` is a key of DAMAGE."""
     txn = writer.txn
     revs, keys = list(txn.items(TREE_REVS)), dict(txn.items(TREE_KEYS))
-    single = [k for k, v in revs if k[12:] == bytes(4) and not v[5]]
+    single = [k for k, v in revs if k[12:] == bytes(4) and not v[5] and len(v) < 1000]
     chunk = next(k for k, v in revs if k[12:] != bytes(4))
-    (hot,) = key_index.decode(b"hot", keys[b"hot"])
+    hot = key_index.decode(keys[b"hot"])
     name = struct.pack(">QII", hot.main, hot.sub, 0)
     value = dict(revs)[name]
     match how:
@@ -102,10 +102,10 @@ def corrupt(writer: Writer, how: str) -> None:
         case "old key":
             older = next(k for k in single if k[8:12] == name[8:12] and k != name)
             hot = hot._replace(main=int.from_bytes(older[:8], "big"))
-            txn.put(TREE_KEYS, b"hot", key_index.encode(b"hot", hot))
+            txn.put(TREE_KEYS, b"hot", key_index.encode(hot))
         case "version" | "lease" | "depth" | "deleted":
             hot = hot._replace(**{how: getattr(hot, how) ^ 1})
-            txn.put(TREE_KEYS, b"hot", key_index.encode(b"hot", hot))
+            txn.put(TREE_KEYS, b"hot", key_index.encode(hot))
         case "moved":
             txn.put(TREE_REVS, struct.pack(">QII", hot.main + 5, 0, 0), value)
         case "history":
@@ -114,9 +114,12 @@ def corrupt(writer: Writer, how: str) -> None:
             txn.put(TREE_HIST, bytes(20), b"")
         case "odd key":
             txn.put(TREE_REVS, b"\x00odd", b"x")
-        case "bucket":
-            bucket = next(k for k in keys if len(k) == 511)
-            txn.put(TREE_KEYS, bucket, keys[bucket][:-1])
+        case "short link" | "link's count":
+            name = LONG[:510] + b"\0"
+            miscounted = keys[name][:13] + b"\1" + keys[name][14:]
+            txn.put(TREE_KEYS, name, keys[name][:-1] if how == "short link" else miscounted)
+        case "no tail":
+            txn.delete(TREE_TAILS, next(k for k, _ in txn.items(TREE_TAILS)))
         case _:
             raise AssertionError(how)
     writer.commit()
@@ -128,7 +131,8 @@ DAMAGE = {
     "version": "disagree in create", "lease": "disagree in create", "depth": "disagree in depth",
     "deleted": "whether the key is deleted", "moved": "another revision",
     "history": "missing in the history", "stray history": "points to a record",
-    "odd key": "revision", "bucket": "damaged",
+    "odd key": "revision", "short link": "damaged", "link's count": "damaged",
+    "no tail": "not in the key tree",
 }
 
 

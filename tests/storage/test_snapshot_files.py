@@ -246,7 +246,7 @@ def test_a_snapshot_in_the_older_format_is_refused(
     folder = IncomingFolder(tmp_path, CLUSTER, file.name)
     folder.open()
     folder.write(0, raw)
-    with pytest.raises(DecodeError, match="storage format 1, but this kvnode reads only format 2"):
+    with pytest.raises(DecodeError, match="storage format 1, but this kvnode reads only format 3"):
         folder.finish()
     folder.close()
     assert not has_snapshot(tmp_path, 60, 1)

@@ -14,7 +14,6 @@ from kvnode._core.storage.store import Store
 from kvnode._core.storage.store_txn import (
     TREE_BLOCKS,
     TREE_HIST,
-    TREE_KEYS,
     TREE_LEASE_KEYS,
     TREE_LEASES,
     TREE_REVS,
@@ -82,13 +81,12 @@ def check_state(store: Store, model: Mvcc, *, freed: bool = False) -> None:
 def check_index(store: Store, records: dict[tuple[int, int], Record]) -> None:
     with store.begin_read() as txn:
         entries = {}
-        for name, value in txn.items(TREE_KEYS):
-            for main, _, _, _, sub, flags, depth, _ in key_index.decode(name, value):
-                key = record_key(records[main, sub].kv)
-                assert key == name if len(name) <= 510 else key.startswith(name[:510])
-                assert flags == records[main, sub].flags
-                assert depth == records[main, sub].depth
-                entries[key] = (main, sub)
+        for stored in key_index.stored_entries(txn):
+            record = records[stored.entry.main, stored.entry.sub]
+            key = record_key(record.kv)
+            assert stored.fits(key)
+            assert (stored.entry.deleted, stored.entry.depth) == (record.flags, record.depth)
+            entries[key] = (record.main, record.sub)
         marks = [struct.unpack(">QQI", key)[1:] for key, _ in txn.items(TREE_HIST)]
     latest: dict[bytes, tuple[int, int]] = {}
     for place in sorted(records):

@@ -16,7 +16,6 @@ from dataclasses import replace
 from kvnode._core.state.machine import Machine
 from kvnode._core.storage.store import Store
 from kvnode._core.storage.store_txn import (
-    TREE_KEYS,
     TREE_LEASE_KEYS,
     TREE_LEASES,
     TREE_META,
@@ -158,10 +157,9 @@ def contents(store: Store) -> dict[str, object]:
     with store.begin_read() as txn:
         meta = dict(txn.items(TREE_META))
         meta["compact"] = meta.pop(b"compact", b"")[:8]
-        keys = {}
-        for key, value in txn.items(TREE_KEYS):
-            # The depth, and the order of equal entries under long keys, may vary by member.
-            keys[key] = [entry._replace(depth=0) for entry in key_index.decode(key, value)]
+        # The depth, and how much of a long key is stored, may vary by member.
+        keys = [(stored.start[:510], stored.entry._replace(depth=0))
+                for stored in key_index.stored_entries(txn)]
         return {
             "meta": meta,
             "keys": keys,

@@ -27,7 +27,7 @@ operation = st.one_of(
     st.tuples(st.just("delete"), trees, keys),
     st.tuples(st.just("free"), st.just(TREE_REVS), st.integers(0, 5)),
     st.tuples(st.just("get"), trees, keys),
-    st.tuples(st.just("walk"), trees, keys, st.integers(1, 7)),
+    st.tuples(st.just("walk"), trees, keys, st.just(b"") | keys, st.integers(1, 7)),
 )
 operations = st.lists(operation, max_size=30)
 
@@ -55,9 +55,9 @@ def perform(op: tuple, txn, oracle: OracleTxn) -> None:
                 assert txn.delete(tree, key) and oracle.delete(tree, key)
         case "get", tree, key:
             assert txn.get(tree, key) == oracle.get(tree, key)
-        case "walk", tree, key, count:
-            wanted = [item for item in oracle.items(tree) if item[0] >= key]
-            assert list(islice(txn.items(tree, key), count)) == wanted[:count]
+        case "walk", tree, key, end, count:
+            wanted = [(k, v) for k, v in oracle.items(tree) if key <= k and (k < end or not end)]
+            assert list(islice(txn.items(tree, key, end), count)) == wanted[:count]
         case _:
             raise AssertionError(op)
 

@@ -5,6 +5,7 @@ TOKEN: bytes
 OLDEST: bytes
 NEXT: bytes
 
+def records_end(prefix: bytes) -> bytes: ...
 def fields(message: bytes) -> list[tuple[int, int | bytes]]: ...
 
 class AuthTree:

@@ -28,7 +28,9 @@ from kvnode._core.bytes.buf cimport (
     kv_get_bytes, kv_get_varint, kv_rd, kv_rd_init, kv_rd_left, kv_slice,
 )
 from kvnode._core.bytes.slices cimport bytes_of, slice_of
-from kvnode._core.storage.store cimport ST_NOTFOUND, ST_OK, TREE_AUTH
+from kvnode._core.storage.store cimport (
+    ST_KEY_MAX, ST_NOTFOUND, ST_OK, TREE_AUTH, Scan, scan_close, scan_next, scan_range,
+)
 
 from kvnode.base.errors import CorruptionError, DiskError
 
@@ -59,21 +61,20 @@ cdef class AuthTree:
 
     cpdef list scan(self, bytes prefix, int limit=0):
         """Returns [(key without `prefix`, value)] in key order. A limit of 0 means all."""
-        cdef kv_slice key, value
-        cdef void *cursor
+        cdef bytes end = records_end(prefix)
+        cdef Scan scan = scan_range(self.ops, self.txn, TREE_AUTH, slice_of(prefix), slice_of(end))
         out = []
-        if self.ops.cursor_open(self.txn, TREE_AUTH, &cursor) != ST_OK:
-            raise DiskError("cannot read the stored users")
         try:
-            status = self.ops.cursor_seek(cursor, slice_of(prefix), &key, &value)
-            while found(status, "read") and bytes_of(key).startswith(prefix):
-                out.append((bytes_of(key)[len(prefix):], bytes_of(value)))
-                if len(out) == limit:
-                    break
-                status = self.ops.cursor_next(cursor, &key, &value)
+            while not 0 < limit <= len(out) and scan_next(&scan):
+                out.append((bytes_of(scan.key)[len(prefix):], bytes_of(scan.value)))
         finally:
-            self.ops.cursor_close(cursor)
+            found(scan_close(&scan), "read")
         return out
+
+
+def records_end(bytes prefix not None):
+    """Returns the end of a scan over the records whose keys start with `prefix`."""
+    return prefix.ljust(ST_KEY_MAX + 1, b"\xff")
 
 
 cdef AuthTree auth_tree(const kv_store *ops, void *txn):

@@ -148,11 +148,12 @@ cdef class Exporter:
 
     cdef bint advance(self, int tree, kv_slice *key, kv_slice *value) except -1 nogil:
         """Moves to the tree's next entry. Returns False at the end."""
+        cdef kv_slice no_key = kv_slice(NULL, 0)
         cdef int st
         if self.cursor == NULL:
             if self.txn.ops.cursor_open(self.txn.txn, tree, &self.cursor) != ST_OK:
                 self.fail(REC_FAILED)
-            st = self.txn.ops.cursor_first(self.cursor, key, value)
+            st = self.txn.ops.cursor_seek(self.cursor, no_key, no_key, key, value)
         else:
             st = self.txn.ops.cursor_next(self.cursor, key, value)
         if st != ST_OK and st != ST_NOTFOUND:

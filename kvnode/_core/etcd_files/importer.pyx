@@ -284,7 +284,7 @@ cdef class Importer:
         etcd keeps such keys forever, so these leases get the maximum TTL.
         """
         cdef uint8_t entry[LEASE_KEY_BYTES]
-        cdef kv_slice key, value
+        cdef kv_slice key, value, no_key = kv_slice(NULL, 0)
         cdef uint64_t id = 0
         cdef Lease lease
         cdef void *cur
@@ -293,7 +293,7 @@ cdef class Importer:
         lease.remaining = 0
         st = self.w.ops.cursor_open(self.w.txn, TREE_LEASE_KEYS, &cur)
         if st == ST_OK:
-            st = self.w.ops.cursor_first(cur, &key, &value)
+            st = self.w.ops.cursor_seek(cur, no_key, no_key, &key, &value)
             while st == ST_OK and rc == REC_OK:
                 id = kv_load_be64(key.p)
                 rc = find_lease(self.w.ops, self.w.txn, <int64_t>id)
@@ -302,7 +302,8 @@ cdef class Importer:
                 if id == ~<uint64_t>0:
                     st = ST_NOTFOUND
                 else:
-                    st = self.w.ops.cursor_seek(cur, lease_entry(entry, id + 1, 0, 0), &key, &value)
+                    st = self.w.ops.cursor_seek(cur, lease_entry(entry, id + 1, 0, 0), no_key,
+                                                &key, &value)
             self.w.ops.cursor_close(cur)
         return rc == REC_OK and st == ST_NOTFOUND
 

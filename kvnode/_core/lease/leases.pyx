@@ -19,7 +19,7 @@ Invariants:
 state/lessor.py handles expiry. lease_messages.pyx fills in generated ids and the minimum TTL.
 """
 
-from libc.stdint cimport uint8_t, uint32_t
+from libc.stdint cimport UINT32_MAX, UINT64_MAX, uint8_t, uint32_t
 from libc.stdlib cimport qsort
 from libc.string cimport memset
 
@@ -42,7 +42,7 @@ from kvnode._core.shared.codes cimport (
     CODE_LEASE_EXIST, CODE_LEASE_NOT_FOUND, CODE_LEASE_TTL_TOO_LARGE, CODE_OK,
 )
 from kvnode._core.storage.store cimport (
-    TREE_LEASES, TREE_LEASE_KEYS, Scan, scan_close, scan_next, scan_open,
+    TREE_LEASES, TREE_LEASE_KEYS, Scan, scan_close, scan_next, scan_range,
 )
 
 kv_crc_init()
@@ -103,14 +103,14 @@ cdef int key_of_entry(const kv_store *ops, void *txn, kv_slice entry, kv_slice *
 cdef int visit_lease_keys(const kv_store *ops, void *txn, int64_t id, Attachment *at,
                           KeyVisitor visit, void *context) noexcept nogil:
     cdef uint8_t space[LEASE_KEY_BYTES]
-    cdef Scan scan = scan_open(ops, txn, TREE_LEASE_KEYS, lease_entry(space, id, at.main, at.sub))
+    cdef uint8_t end[LEASE_KEY_BYTES]
+    cdef Scan scan = scan_range(ops, txn, TREE_LEASE_KEYS, lease_entry(space, id, at.main, at.sub),
+                                lease_entry(end, id, UINT64_MAX, UINT32_MAX))
     cdef kv_slice key
     cdef int rc = REC_OK
     while rc == REC_OK and scan_next(&scan):
         if scan.key.n != LEASE_KEY_BYTES:
             rc = REC_CORRUPT
-        elif kv_load_be64(scan.key.p) != <uint64_t>id:
-            break
         else:
             at[0] = Attachment(kv_load_be64(scan.key.p + 8), kv_load_be32(scan.key.p + 16))
             rc = key_of_entry(ops, txn, scan.key, &key)

@@ -3,7 +3,7 @@
 The costs are part of the log format. Changing one needs a new FORMAT (base/versions).
 """
 
-from libc.stdint cimport int64_t, uint32_t, uint64_t
+from libc.stdint cimport int64_t, uint64_t
 
 from kvnode._core.bytes.buf cimport kv_slice
 from kvnode._core.codec.kv_messages cimport DeleteReq, PutReq, RangeReq
@@ -21,9 +21,7 @@ cdef enum:
     WRITE_BYTES_PER_UNIT = 32
     READS_PER_SORTED_VALUE = 32
     RECORD_OVERHEAD_BYTES = 64
-    LISTED_KEYS_PER_UNIT = 2  # putting a long key copies the list of those with the same start
     WRITELESS_PART = 8        # a request without writes gets this fraction of the budget
-    START_HASHES = 1024
 
 ctypedef struct Budget:
     uint64_t work_max         # per request; 0: no bounds, for the replay of etcd's log
@@ -31,8 +29,6 @@ ctypedef struct Budget:
     uint64_t largest          # the work of its most expensive operation
     bint shared               # by the items of a batch
     bint writeless            # the request can't write, so any reader may send it
-    bint has_long_keys
-    uint32_t long_keys[START_HASHES]      # its puts so far, by a hash of the key's start
     uint64_t stored_max       # from the current group; 0: no quota
     uint64_t stored           # logical bytes put since the last compaction
 
@@ -73,7 +69,7 @@ cdef int charge_space(Budget *b, uint64_t size) noexcept nogil
 cdef int admit_put(Writer *w, Budget *b, const PutReq *r, uint64_t *stored) except -1 nogil
 
 # These measure a checked operation against the current state, without executing it.
-cdef int measure_put(Writer *w, Budget *b, const PutReq *r, PutCost *cost) except -1 nogil
+cdef int measure_put(Writer *w, const PutReq *r, PutCost *cost) except -1 nogil
 cdef int64_t delete_cost(Writer *w, const DeleteReq *r) except -1 nogil
 # It stops early above work_max, unless that is 0.
 cdef int64_t range_cost(Writer *w, const RangeReq *r, uint64_t work_max) except -1 nogil

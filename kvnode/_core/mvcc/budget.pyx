@@ -11,29 +11,21 @@ Invariants:
 3. An exhausted budget stays exhausted until the request ends.
 """
 
-from libc.stdint cimport INT64_MAX, uint8_t
-from libc.string cimport memcpy, memset
+from libc.stdint cimport INT64_MAX, uint32_t
 
-from kvnode._core.bytes.crc cimport kv_crc32c, kv_crc_init
 from kvnode._core.codec.kv_messages cimport SORT_BY_KEY, SORT_BY_VALUE, SORT_DESCEND
 from kvnode._core.mvcc.key_index cimport (
-    BUCKET_KEY_BYTES, META_BYTES, Meta, index_at, index_get, iter_close, iter_init, iter_next,
-    meta_kv_bytes,
+    Meta, index_at, index_get, iter_close, iter_init, iter_next, meta_kv_bytes,
 )
 from kvnode._core.mvcc.ranges cimport has_filters
 from kvnode._core.mvcc.records cimport Record, exists, must, read_head
 from kvnode._core.mvcc.writer cimport put_prepare
 from kvnode._core.shared.codes cimport CODE_NO_SPACE, CODE_OK, CODE_TOO_MUCH_WORK
-from kvnode._core.storage.store cimport TREE_KEYS
-
-kv_crc_init()
 
 
 cdef void reset_work(Budget *b) noexcept nogil:
-    if b.has_long_keys:
-        memset(b.long_keys, 0, sizeof(b.long_keys))
     b.work = b.largest = 0
-    b.shared = b.writeless = b.has_long_keys = False
+    b.shared = b.writeless = False
 
 
 cdef int charge_work(Budget *b, uint64_t work) noexcept nogil:
@@ -69,30 +61,7 @@ cdef int64_t size_at(Writer *w, kv_slice key, const Meta *meta, uint64_t revisio
     return rec.kv_bytes
 
 
-cdef int64_t listed_keys(Writer *w, Budget *b, kv_slice key) except -1 nogil:
-    """Returns the size of a long key's bucket (key_index.pyx) when its put will be executed.
-
-    The earlier puts of a request are not written yet, except in a batch. They are counted by a
-    hash, which may give slightly too many.
-    """
-    cdef uint8_t name[BUCKET_KEY_BYTES]
-    cdef uint32_t *planned = &b.long_keys[kv_crc32c(0, key.p, SHORT_KEY_MAX) % START_HASHES]
-    cdef int64_t count = planned[0]
-    cdef kv_slice bucket
-    cdef Meta meta
-    cdef size_t i
-    planned[0] += not b.shared
-    b.has_long_keys = True
-    memcpy(name, key.p, SHORT_KEY_MAX)
-    name[SHORT_KEY_MAX] = 0
-    if exists(w.ops.get(w.txn, TREE_KEYS, kv_slice(&name[0], BUCKET_KEY_BYTES), &bucket)):
-        for i in range(bucket.n // META_BYTES):
-            memcpy(&meta, bucket.p + i * META_BYTES, META_BYTES)
-            count += meta_live(&meta) or <int64_t>meta.mod_main > w.compacted
-    return count
-
-
-cdef int measure_put(Writer *w, Budget *b, const PutReq *r, PutCost *cost) except -1 nogil:
+cdef int measure_put(Writer *w, const PutReq *r, PutCost *cost) except -1 nogil:
     cdef uint64_t old = 0
     cdef Meta meta
     cost.work = 0
@@ -102,8 +71,6 @@ cdef int measure_put(Writer *w, Budget *b, const PutReq *r, PutCost *cost) excep
         cost.work = read_cost(old)
     cdef uint64_t size = old if r.ignore_value else r.key.n + r.value.n
     cost.work += write_cost(size)
-    if r.key.n > SHORT_KEY_MAX:
-        cost.work += listed_keys(w, b, r.key) // LISTED_KEYS_PER_UNIT
     cost.stored = RECORD_OVERHEAD_BYTES + size
 
 
@@ -112,7 +79,7 @@ cdef int admit_put(Writer *w, Budget *b, const PutReq *r, uint64_t *stored) exce
     cdef int code = put_prepare(w, r)
     if code != CODE_OK:
         return code
-    measure_put(w, b, r, &cost)
+    measure_put(w, r, &cost)
     stored[0] += cost.stored
     return charge_work(b, cost.work)
 

@@ -14,8 +14,8 @@ Every value in TREE_BLOCKS starts with a u32 crc32c of its key and the rest of t
     03 main, sub (BE)     a chunk of changes, named after the last. Each is u64 main, u32 sub,
                           u16 key length, i8 live, i8 entries, key
 
-A missing head or last block is all zeros. Bounds have at most 510 bytes, so a bucket of long keys
-lies in one block, and a change needs only that much of its key.
+A missing head or last block is all zeros. Bounds have at most 510 bytes, so long keys that start
+alike lie in one block, and a change needs only that much of its key.
 
 Example: "a" put at revision 2:  03 0000000000000002 00000000 -> crc 0200000000000000 00000000
                                                                  0100 01 01 61
@@ -46,7 +46,7 @@ from kvnode._core.mvcc.records cimport (
     REC_CORRUPT, REC_NOMEM, REC_NONE, REC_OK, check_memory, exists, must, raise_for,
 )
 from kvnode._core.storage.store cimport (
-    ST_KEY_MAX, TREE_BLOCKS, scan_close, scan_next, scan_open,
+    ST_KEY_MAX, TREE_BLOCKS, is_below, scan_close, scan_next, scan_open, scan_range,
 )
 from kvnode._core.storage.store_txn cimport ReadTxn, WriteTxn
 
@@ -92,10 +92,6 @@ cdef inline kv_slice shortened(kv_slice key) noexcept nogil:
 cdef inline kv_slice copy_to(uint8_t *space, kv_slice key) noexcept nogil:
     memcpy(space, key.p, key.n)
     return kv_slice(space, key.n)
-
-
-cdef inline bint is_below(kv_slice key, kv_slice upper) noexcept nogil:
-    return upper.n == 0 or kv_slice_cmp(key, upper) < 0
 
 
 cdef inline bint is_after(const Change *change, Position at) noexcept nogil:
@@ -175,7 +171,7 @@ cdef int block_put(Counter *c, void *txn, const Block *block) except -1 nogil:
 cdef int blocks_next(Scan *scan, Block *block) noexcept nogil:
     """Reads the next block. Do not call it again after the last block."""
     cdef kv_slice body
-    if not scan_next(scan) or scan.key.p[0] > TAG_LAST_BLOCK:
+    if not scan_next(scan):
         block[0] = Block(no_key(), no_key(), Tally(0, 0))
         return REC_OK if scan.status == REC_NONE else scan.status
     if (unseal(scan.key, scan.value, &body) != REC_OK
@@ -194,7 +190,7 @@ cdef int blocks_open(Scan *scan, const kv_store *ops, void *txn, kv_slice key,
     key = shortened(key)
     space[0] = TAG_BLOCK
     memcpy(&space[1], key.p, key.n)
-    scan[0] = scan_open(ops, txn, TREE_BLOCKS, kv_slice(&space[0], 1 + key.n))
+    scan[0] = scan_range(ops, txn, TREE_BLOCKS, kv_slice(&space[0], 1 + key.n), head_key())
     cdef int rc = blocks_next(scan, block)
     return blocks_next(scan, block) if rc == REC_OK and not is_below(key, block.upper) else rc
 
@@ -331,27 +327,43 @@ cdef int block_recount(const kv_store *ops, void *txn, const Block *block, Tally
 
 # --- splitting and merging. The tallies must be up to date with the index. ------------------------
 
+cdef kv_slice bound_after(uint8_t *start) noexcept nogil:
+    """Turns SHORT_KEY_MAX bytes into the upper bound of the keys that start with them."""
+    cdef size_t n = SHORT_KEY_MAX
+    while n and start[n - 1] == 0xFF:
+        n -= 1
+    if n:
+        start[n - 1] += 1
+    return kv_slice(start, n)
+
+
 cdef bint cut_front(Counter *c, void *txn, BlockCopy *rest) except -1 nogil:
     """Stores the first block_max / 2 entries of `rest` as a new block. False: no place to cut."""
     cdef uint8_t space[SHORT_KEY_MAX]
     cdef Block front = Block(rest.block.lower, no_key(), Tally(0, 0))
-    cdef kv_slice key, previous = no_key()
+    cdef kv_slice previous = no_key()
     cdef size_t shared = 0
     cdef IndexIter it
     iter_block(&it, c.ops, txn, &rest.block)
     while exists(iter_next(&it)):
-        key = shortened(it.key)
-        if previous.n and kv_slice_cmp(previous, key) < 0:
-            while shared < previous.n and previous.p[shared] == key.p[shared]:
+        if previous.n:
+            while shared < previous.n and previous.p[shared] == it.key.p[shared]:
                 shared += 1
-            front.upper = copy_to(space, kv_slice(key.p, shared + 1))
+            front.upper = copy_to(space, kv_slice(it.key.p, shared + 1))
             break
         add(&front.tally, meta_live(&it.meta), 1)
         if front.tally.entries >= c.block_max // 2:
-            previous = copy_to(space, key)
+            previous = copy_to(space, shortened(it.key))
+            if previous.n == SHORT_KEY_MAX:
+                # Any number of keys may start with these bytes. With a bound directly after them,
+                # later folds see that they can't cut this block, and don't count its keys again.
+                front.upper = bound_after(space)
+                break
     iter_close(&it)
-    if front.upper.n == 0:
+    if front.upper.n == 0 or not is_below(front.upper, rest.block.upper):
         return False
+    if previous.n == SHORT_KEY_MAX:
+        must(tally_index(c.ops, txn, &front, &front.tally))
     block_put(c, txn, &front)
     rest.block.lower = copy_to(rest.lower, front.upper)
     add(&rest.block.tally, -front.tally.live, -front.tally.entries)
@@ -369,13 +381,14 @@ cdef int rebalance(Counter *c, void *txn, kv_slice key) except -1 nogil:
     cdef Block *block = &copy.block
     cdef Block following
     block_copy(c, txn, key, &copy)
-    while too_small(c, block):
-        must(c.ops.delete(txn, TREE_BLOCKS, block_key(space, block.upper)))
-        must(block_find(c.ops, txn, block.upper, &following))
-        block.upper = copy_to(copy.upper, following.upper)
-        add(&block.tally, following.tally.live, following.tally.entries)
-    while block.tally.entries > c.block_max and cut_front(c, txn, &copy):
-        pass
+    while True:
+        if too_small(c, block):
+            must(c.ops.delete(txn, TREE_BLOCKS, block_key(space, block.upper)))
+            must(block_find(c.ops, txn, block.upper, &following))
+            block.upper = copy_to(copy.upper, following.upper)
+            add(&block.tally, following.tally.live, following.tally.entries)
+        elif block.tally.entries <= c.block_max or not cut_front(c, txn, &copy):
+            break
     block_put(c, txn, block)
 
 

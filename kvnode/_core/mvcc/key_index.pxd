@@ -5,19 +5,17 @@ Functions return REC_* (records.pxd) unless they raise. Keys may have any length
 
 from libc.stdint cimport uint8_t, uint16_t, uint32_t, uint64_t
 
-from kvnode._core.bytes.buf cimport kv_slice
+from kvnode._core.bytes.buf cimport kv_buf, kv_slice
 from kvnode._core.codec.kv_messages cimport KeyValue
 from kvnode._core.mvcc.records cimport Record
-from kvnode._core.storage.store cimport kv_store
+from kvnode._core.storage.store cimport ST_KEY_MAX, kv_store
 
 cdef enum:
-    META_BYTES = 40
     META_TOMBSTONE = 1
-    SHORT_KEY_MAX = 510       # longer keys live in buckets
-    BUCKET_KEY_BYTES = 511
+    SHORT_KEY_MAX = 510       # longer keys are read from their records
     HIST_STRIDE = 64
 
-# An index entry, exactly as a bucket stores it. mod_main = 0 means that there is no entry.
+# An index entry. mod_main = 0 means that there is no entry.
 ctypedef struct Meta:
     uint64_t mod_main
     uint64_t create
@@ -70,18 +68,21 @@ cdef int index_at(const kv_store *ops, void *txn, kv_slice key, const Meta *meta
 # --- ordered iteration -------------------------------------------------------------------------
 
 # Yields the keys of [start, end) in byte order, including tombstones. An empty `end` selects only
-# `start`, and "\0" all keys from `start`. Both slices must outlive the iterator. `key` and `meta`
-# are valid until the next iter_next. Do not write to the store before iter_close.
+# `start`, and "\0" all keys from `start`. `start` must outlive the first iter_next, and `end` the
+# iterator. `key` and `meta` are valid until the next iter_next. Do not write to the store, or copy
+# the iterator, before iter_close.
 ctypedef struct IndexIter:
     kv_slice key              # current
     Meta meta
     const kv_store *ops
     void *txn
-    void *cursor
+    void *cursor              # in TREE_KEYS
     kv_slice start
-    kv_slice end
+    kv_slice end              # empty: none
     int mode
-    kv_slice bucket           # the rest of the current bucket
+    void *tails               # a cursor in TREE_TAILS
+    kv_buf path               # the links that lead to the current node
+    uint8_t node_end[ST_KEY_MAX + 1]
 
 cdef void iter_init(IndexIter *it, const kv_store *ops, void *txn, kv_slice start,
                     kv_slice end) noexcept nogil

@@ -1,7 +1,7 @@
 """The key index: leads from a key to its latest revision, and back through its history.
 
 The state machine and freeing change it. Range, Txn compares and the scrubber read it. The index is
-stored in two trees, and nothing is cached.
+stored in three trees, and nothing is cached.
 
 TREE_KEYS: key -> entry. An entry is a packed Meta (key_index.pxd) of about 11 bytes, because every
 flush rewrites most pages of this tree:
@@ -10,11 +10,17 @@ flush rewrites most pages of this tree:
     varints: mod_main, mod_sub. A tombstone ends here.
     varints: mod_main - create, version, value_mark, and the lease if there is one
 
-A key of up to 510 bytes is stored as it is. LMDB's limit is 511, so longer keys with the same first
-510 bytes share a bucket. The bucket's key is that prefix plus 0x00, and its value is a list of
-Metas, sorted by the full keys, which are read from the records. They are not packed, so that a
-bucket can be bisected. A bucket sorts directly after the short key that equals its prefix, so
-iterating yields all keys in byte order.
+A key of up to 510 bytes is stored as it is. LMDB's limit is 511, so the *name* of a longer key is
+cut: its first 510 bytes and 0x00. The full key is read from the entry's record. If several keys have
+the same name, its value is a *link* to a *node* in TREE_TAILS, which tells them apart by their next
+bytes. A node's names are cut in the same way, and may be links too. So the index is a trie, and the
+cost of a key is linear in its length. A cut name sorts directly after the name that equals its
+bytes, so iterating yields all keys in byte order.
+
+TREE_TAILS: node (16 bytes) + up to 494 bytes of the key, and 0x00 if it is cut -> entry or link
+
+    node   main u64 BE, sub u32 BE of the put that created it; u32 BE links above it
+    link   u8 0xC0, the node's main and sub, u64 keys below it, u32 crc32c of all that
 
 TREE_HIST: hash64(key) BE + main u64 BE + sub u32 BE (20 bytes) -> empty, for records of depth 0,
 every 64th version of a key.
@@ -28,15 +34,18 @@ Invariants:
    therefore differ between members, so no hash or response depends on them.
 4. index_at reads at most HIST_STRIDE + HIST_AFTER + 1 records of the key, plus those of keys
    with an equal hash64.
+5. A link exists until its last key is removed. Links differ between members, as freeing does.
 """
 
 from libc.stdint cimport int64_t
 from libc.string cimport memcmp, memcpy, memset
 
 from kvnode._core.bytes.buf cimport (
-    kv_buf, kv_buf_free, kv_buf_init, kv_get_u8, kv_get_varint, kv_load_be32, kv_load_be64,
-    kv_put_bytes, kv_rd, kv_slice_cmp, kv_store_be32, kv_store_be64, kv_varint_write,
+    kv_buf_free, kv_buf_init, kv_get_u8, kv_get_varint, kv_load_be32, kv_load_be64, kv_load_u32,
+    kv_load_u64, kv_put_bytes, kv_rd, kv_slice_cmp, kv_store_be32, kv_store_be64, kv_store_u32,
+    kv_store_u64, kv_varint_write,
 )
+from kvnode._core.bytes.crc cimport kv_crc32c, kv_crc_init
 from kvnode._core.bytes.slices cimport bytes_of, slice_of
 from kvnode._core.codec.kv_messages cimport kv_size
 from kvnode._core.mvcc.records cimport (
@@ -44,14 +53,22 @@ from kvnode._core.mvcc.records cimport (
     raise_for, read_head, read_record, record_chunks, record_key, required,
 )
 from kvnode._core.storage.store cimport (
-    TREE_HIST, TREE_KEYS, TREE_REVS, Scan, scan_close, scan_next, scan_open,
+    TREE_HIST, TREE_KEYS, TREE_REVS, TREE_TAILS, Scan, is_below, scan_close, scan_next, scan_range,
 )
 from kvnode._core.storage.store_txn cimport ReadTxn, WriteTxn
+
+kv_crc_init()
 
 cdef enum:
     ENTRY_TOMBSTONE = 0x40
     ENTRY_LEASE = 0x80
     ENTRY_BYTES_MAX = 49
+
+    LINK_TAG = ENTRY_TOMBSTONE | ENTRY_LEASE      # no entry has both
+    LINK_BYTES = 25
+    REVISION_BYTES = 12
+    NODE_BYTES = 16
+    TAIL_BYTES = SHORT_KEY_MAX - NODE_BYTES       # of a key, in each node
 
     HIST_KEY_BYTES = 20
     HIST_AFTER = 8        # steps along prev before TREE_HIST is consulted
@@ -59,14 +76,28 @@ cdef enum:
     ITER_DONE = 0
     ITER_SINGLE = 1
     ITER_RANGE = 2
-    ITER_FROM = 3
 
+# TREE_KEYS is the node at level 0.
+ctypedef struct Node:
+    uint32_t level
+    uint8_t revision[REVISION_BYTES]
 
-cdef inline int meta_load(const uint8_t *p, Meta *m) noexcept nogil:
-    memcpy(m, p, META_BYTES)
-    if m.mod_main == 0 or (m.flags & ~META_TOMBSTONE) or m.depth >= HIST_STRIDE:
-        return REC_CORRUPT
-    return REC_OK
+ctypedef struct Link:
+    Node node
+    uint64_t keys
+
+# A key's name in one node.
+ctypedef struct Place:
+    int tree
+    kv_slice name
+    uint8_t space[ST_KEY_MAX]
+
+# A link that an iterator has followed.
+ctypedef struct Step:
+    kv_slice name
+    Node node
+    bint has_start            # the range starts inside the node
+    bint has_end
 
 
 cdef inline int meta_decode(kv_slice value, Meta *m) noexcept nogil:
@@ -108,102 +139,176 @@ cdef kv_slice meta_encode(uint8_t *space, const Meta *m) noexcept nogil:
     return kv_slice(space, p - space)
 
 
-# --- buckets of long keys -----------------------------------------------------------------------
+# --- long keys ----------------------------------------------------------------------------------
 
-cdef inline kv_slice bucket_key(uint8_t *space, kv_slice key) noexcept nogil:
-    memcpy(space, key.p, SHORT_KEY_MAX)
-    space[SHORT_KEY_MAX] = 0
-    return kv_slice(space, BUCKET_KEY_BYTES)
+cdef inline size_t bytes_above(uint32_t level) noexcept nogil:
+    """Returns how many bytes all keys of a node have in common."""
+    return SHORT_KEY_MAX + <size_t>(level - 1) * TAIL_BYTES if level else 0
 
 
-cdef int bucket_entry(const kv_store *ops, void *txn, const uint8_t *p, Meta *m,
-                      kv_slice *key) noexcept nogil:
-    """Loads the entry at `p`, and its full key from its record."""
+cdef inline bint is_cut(kv_slice name) noexcept nogil:
+    return name.n == ST_KEY_MAX
+
+
+cdef inline bint is_link(kv_slice name, kv_slice value) noexcept nogil:
+    return is_cut(name) and value.n == LINK_BYTES and value.p[0] == LINK_TAG
+
+
+cdef kv_slice in_node(uint8_t *space, size_t size, const Node *node, kv_slice key) noexcept nogil:
+    """Builds the node's prefix and the key's bytes from there on, up to `size` bytes in all."""
+    cdef size_t at = NODE_BYTES if node.level else 0, above = bytes_above(node.level)
+    if node.level:
+        memcpy(space, node.revision, REVISION_BYTES)
+        kv_store_be32(space + REVISION_BYTES, node.level)
+    size = min(size - at, key.n - above) if key.n > above else 0
+    if size:
+        memcpy(space + at, key.p + above, size)
+    return kv_slice(space, at + size)
+
+
+cdef void locate(Place *place, const Node *node, kv_slice key) noexcept nogil:
+    place.tree = TREE_TAILS if node.level else TREE_KEYS
+    place.name = in_node(place.space, ST_KEY_MAX, node, key)
+    place.space[SHORT_KEY_MAX] = 0
+
+
+cdef int link_decode(kv_slice value, uint32_t level, Link *link) noexcept nogil:
+    """Decodes a link that is stored at `level`."""
+    link.node.level = level + 1
+    memcpy(link.node.revision, value.p + 1, REVISION_BYTES)
+    link.keys = kv_load_u64(value.p + 13)
+    return REC_OK if kv_load_u32(value.p + 21) == kv_crc32c(0, value.p, 21) else REC_CORRUPT
+
+
+cdef int link_write(const kv_store *ops, void *txn, const Place *place,
+                    const Link *link) noexcept nogil:
+    """Stores the link, or deletes it if it has no keys."""
+    cdef uint8_t value[LINK_BYTES]
+    if link.keys == 0:
+        return ops.delete(txn, place.tree, place.name)
+    value[0] = LINK_TAG
+    memcpy(&value[1], link.node.revision, REVISION_BYTES)
+    kv_store_u64(&value[13], link.keys)
+    kv_store_u32(&value[21], kv_crc32c(0, value, 21))
+    return ops.put(txn, place.tree, place.name, kv_slice(&value[0], LINK_BYTES))
+
+
+cdef int read_long_key(const kv_store *ops, void *txn, const Meta *m, kv_slice *key) noexcept nogil:
     cdef Record rec
-    cdef int rc = (meta_load(p, m) or read_head(ops, txn, m.mod_main, m.mod_sub, &rec)
-                   or key_of_kv(rec.kv, key))
+    cdef int rc = read_head(ops, txn, m.mod_main, m.mod_sub, &rec) or key_of_kv(rec.kv, key)
     return REC_CORRUPT if rc == REC_OK and key.n <= SHORT_KEY_MAX else required(rc)
 
 
-cdef int bucket_find(const kv_store *ops, void *txn, kv_slice bucket, kv_slice key,
-                     size_t *at) noexcept nogil:
-    """Sets *at to the offset of the key's entry (REC_OK), or to where it belongs (REC_NONE)."""
-    cdef size_t low = 0, high = bucket.n // META_BYTES, mid
-    cdef kv_slice other
-    cdef Meta m
-    cdef int rc, order
-    if bucket.n == 0 or bucket.n % META_BYTES:
-        return REC_CORRUPT
-    while low < high:
-        mid = (low + high) // 2
-        rc = bucket_entry(ops, txn, bucket.p + mid * META_BYTES, &m, &other)
-        if rc != REC_OK:
-            return rc
-        order = kv_slice_cmp(other, key)
-        if order == 0:
-            at[0] = mid * META_BYTES
-            return REC_OK
-        if order < 0:
-            low = mid + 1
-        else:
-            high = mid
-    at[0] = low * META_BYTES
-    return REC_NONE
+cdef int follow_links(const kv_store *ops, void *txn, kv_slice key, int added, Place *place,
+                      Node *node, Meta *found) noexcept nogil:
+    """Finds the last node and the place of a long key, and adds `added` keys to each link.
 
-
-cdef int bucket_get(const kv_store *ops, void *txn, kv_slice key, Meta *meta) noexcept nogil:
-    cdef uint8_t space[BUCKET_KEY_BYTES]
-    cdef kv_slice bucket
-    cdef size_t at
-    return (ops.get(txn, TREE_KEYS, bucket_key(space, key), &bucket)
-            or bucket_find(ops, txn, bucket, key, &at) or meta_load(bucket.p + at, meta))
-
-
-cdef int bucket_write(const kv_store *ops, void *txn, kv_slice key, const Meta *m) noexcept nogil:
-    """Inserts or replaces the entry of a long key, or removes it if `m` is NULL."""
-    cdef uint8_t space[BUCKET_KEY_BYTES]
-    cdef kv_slice name = bucket_key(space, key), bucket = kv_slice(&space[0], 0)
-    cdef kv_buf changed
-    cdef size_t at = 0
-    cdef int rc = ops.get(txn, TREE_KEYS, name, &bucket) or bucket_find(ops, txn, bucket, key, &at)
-    if rc != REC_OK and rc != REC_NONE:
-        return rc
-    cdef size_t rest = at + META_BYTES if rc == REC_OK else at
-    kv_buf_init(&changed)
-    kv_put_bytes(&changed, bucket.p, at)
-    if m != NULL:
-        kv_put_bytes(&changed, m, META_BYTES)
-    kv_put_bytes(&changed, bucket.p + rest, bucket.n - rest)
-    if changed.err:
-        rc = REC_NOMEM
-    elif changed.n:
-        rc = ops.put(txn, TREE_KEYS, name, kv_slice(changed.p, changed.n))
-    else:
-        rc = ops.delete(txn, TREE_KEYS, name)
-    kv_buf_free(&changed)
+    *found is the entry there, which may belong to another key. Returns REC_NONE if there is none.
+    """
+    cdef kv_slice value
+    cdef Link link
+    cdef int rc = REC_OK
+    node.level = 0
+    while rc == REC_OK:
+        locate(place, node, key)
+        rc = ops.get(txn, place.tree, place.name, &value)
+        if rc != REC_OK or not is_link(place.name, value):
+            return rc or meta_decode(value, found)
+        rc = link_decode(value, node.level, &link)
+        node[0] = link.node
+        if rc == REC_OK and added:
+            link.keys += added
+            rc = link_write(ops, txn, place, &link)
     return rc
+
+
+cdef int long_get(const kv_store *ops, void *txn, kv_slice key, Place *place,
+                  Meta *meta) noexcept nogil:
+    cdef kv_slice owner = key
+    cdef Node node
+    cdef Meta found
+    cdef int rc = follow_links(ops, txn, key, 0, place, &node, &found)
+    if rc == REC_OK and is_cut(place.name):
+        rc = read_long_key(ops, txn, &found, &owner)
+    if rc != REC_OK or kv_slice_cmp(owner, key) != 0:
+        return rc or REC_NONE
+    meta[0] = found
+    return REC_OK
+
+
+cdef int entry_put(const kv_store *ops, void *txn, int tree, kv_slice name,
+                   const Meta *m) noexcept nogil:
+    cdef uint8_t space[ENTRY_BYTES_MAX]
+    return ops.put(txn, tree, name, meta_encode(space, m))
+
+
+cdef int make_place(const kv_store *ops, void *txn, kv_slice key, const Meta *m,
+                    Place *place) noexcept nogil:
+    """Finds a place for a new long key. If another key has it, both move into a new node."""
+    cdef kv_slice owner
+    cdef Place moved
+    cdef Meta other
+    cdef Link link
+    cdef int rc = follow_links(ops, txn, key, 1, place, &link.node, &other)
+    if rc != REC_OK:
+        return REC_OK if rc == REC_NONE else rc
+    link.keys = 2
+    kv_store_be64(link.node.revision, m.mod_main)
+    kv_store_be32(&link.node.revision[8], m.mod_sub)
+    rc = read_long_key(ops, txn, &other, &owner)
+    if rc != REC_OK:
+        return rc
+    # A write invalidates `owner`, so first find the node in which the two keys differ.
+    cdef Node last = link.node
+    while True:
+        last.level += 1
+        locate(&moved, &last, owner)
+        if not (is_cut(moved.name) and leads_to(moved.name, last.level, key)):
+            break
+    while rc == REC_OK and link.node.level < last.level:
+        link.node.level += 1
+        rc = link_write(ops, txn, place, &link)
+        locate(place, &link.node, key)
+    return rc or entry_put(ops, txn, moved.tree, moved.name, &other)
+
+
+cdef bint leads_to(kv_slice name, uint32_t level, kv_slice key) noexcept nogil:
+    """Returns whether this cut name is the key's name in a node at `level` that has the key."""
+    cdef size_t at = NODE_BYTES if level else 0
+    return (key.n > bytes_above(level + 1)
+            and memcmp(name.p + at, key.p + bytes_above(level), SHORT_KEY_MAX - at) == 0)
 
 
 # --- entries ------------------------------------------------------------------------------------
 
 cdef int index_get(const kv_store *ops, void *txn, kv_slice key, Meta *meta) noexcept nogil:
     cdef kv_slice value
+    cdef Place place
     if key.n > SHORT_KEY_MAX:
-        return bucket_get(ops, txn, key, meta)
+        return long_get(ops, txn, key, &place, meta)
     return ops.get(txn, TREE_KEYS, key, &value) or meta_decode(value, meta)
 
 
 cdef int index_write(const kv_store *ops, void *txn, kv_slice key, const Meta *m) noexcept nogil:
-    cdef uint8_t space[ENTRY_BYTES_MAX]
-    if key.n > SHORT_KEY_MAX:
-        return bucket_write(ops, txn, key, m)
-    return ops.put(txn, TREE_KEYS, key, meta_encode(space, m))
+    cdef Place place
+    cdef Meta old
+    if key.n <= SHORT_KEY_MAX:
+        return entry_put(ops, txn, TREE_KEYS, key, m)
+    cdef int rc = long_get(ops, txn, key, &place, &old)
+    if rc == REC_NONE:
+        rc = make_place(ops, txn, key, m, &place)
+    return rc or entry_put(ops, txn, place.tree, place.name, m)
 
 
 cdef int index_remove(const kv_store *ops, void *txn, kv_slice key) noexcept nogil:
-    if key.n > SHORT_KEY_MAX:
-        return bucket_write(ops, txn, key, NULL)
-    return ops.delete(txn, TREE_KEYS, key)
+    """Removes the entry of a key that has one."""
+    cdef Place place
+    cdef Node node
+    cdef Meta old
+    if key.n <= SHORT_KEY_MAX:
+        return ops.delete(txn, TREE_KEYS, key)
+    return (follow_links(ops, txn, key, -1, &place, &node, &old)
+            or ops.delete(txn, place.tree, place.name))
 
 
 cdef size_t meta_kv_bytes(size_t key_n, const Meta *m) noexcept nogil:
@@ -325,15 +430,15 @@ cdef int hist_skip(const kv_store *ops, void *txn, kv_slice key, uint64_t at, ui
                    uint32_t *sub, uint32_t *steps) noexcept nogil:
     """Moves (*main, *sub) back to the key's first version after `at` in TREE_HIST, if any."""
     cdef uint8_t space[HIST_KEY_BYTES]
-    cdef Scan scan = scan_open(ops, txn, TREE_HIST, hist_key(space, key, at + 1, 0))
+    cdef uint8_t end[HIST_KEY_BYTES]
+    cdef Scan scan = scan_range(ops, txn, TREE_HIST, hist_key(space, key, at + 1, 0),
+                                hist_key(end, key, main[0], 0))
     cdef kv_slice other
     cdef Record rec
     cdef int rc = REC_OK
     while rc == REC_OK and scan_next(&scan):
         if scan.key.n != HIST_KEY_BYTES:
             rc = REC_CORRUPT
-            break
-        if memcmp(scan.key.p, space, 8) != 0 or kv_load_be64(scan.key.p + 8) >= main[0]:
             break
         steps[0] += 1
         rc = (read_head(ops, txn, kv_load_be64(scan.key.p + 8), kv_load_be32(scan.key.p + 16), &rec)
@@ -379,65 +484,108 @@ cdef void iter_init(IndexIter *it, const kv_store *ops, void *txn, kv_slice star
                     kv_slice end) noexcept nogil:
     it.ops = ops
     it.txn = txn
-    it.cursor = NULL
+    it.cursor = it.tails = NULL
     it.key = it.start = start
     it.end = end
-    it.bucket.n = 0
+    kv_buf_init(&it.path)
+    if end.n == 1 and end.p[0] == 0:
+        it.end.n = 0
     if end.n == 0:
         it.mode = ITER_SINGLE
-    elif end.n == 1 and end.p[0] == 0:
-        it.mode = ITER_FROM
     else:
-        it.mode = ITER_RANGE if kv_slice_cmp(start, end) < 0 else ITER_DONE
+        it.mode = ITER_RANGE if is_below(start, it.end) else ITER_DONE
 
 
 cdef void iter_close(IndexIter *it) noexcept nogil:
     if it.cursor != NULL:
         it.ops.cursor_close(it.cursor)
+    if it.tails != NULL:
+        it.ops.cursor_close(it.tails)
+    kv_buf_free(&it.path)
 
 
-cdef int iter_seek(IndexIter *it, kv_slice *k, kv_slice *v) noexcept nogil:
-    """Opens and positions the cursor. If `start` is inside a bucket, *v is the rest of it."""
-    cdef uint8_t space[BUCKET_KEY_BYTES]
-    cdef bint is_long = it.start.n > SHORT_KEY_MAX
-    cdef kv_slice name = bucket_key(space, it.start) if is_long else it.start
-    cdef size_t at
-    cdef int rc = (it.ops.cursor_open(it.txn, TREE_KEYS, &it.cursor)
-                   or it.ops.cursor_seek(it.cursor, name, k, v))
-    if rc != REC_OK or not is_long or kv_slice_cmp(k[0], name) != 0:
-        return rc
-    rc = bucket_find(it.ops, it.txn, v[0], it.start, &at)
-    if rc != REC_OK and rc != REC_NONE:
-        return rc
-    v.p += at
-    v.n -= at
-    return REC_OK if v.n else it.ops.cursor_next(it.cursor, k, v)
+cdef inline Step *last_step(const IndexIter *it) noexcept nogil:
+    """Returns NULL while the iterator is in TREE_KEYS."""
+    return <Step *>(it.path.p + it.path.n) - 1 if it.path.n else NULL
+
+
+cdef inline int next_name(IndexIter *it, kv_slice *value) noexcept nogil:
+    return it.ops.cursor_next(it.tails if it.path.n else it.cursor, &it.key, value)
+
+
+cdef int first_name(IndexIter *it, kv_slice *value) noexcept nogil:
+    cdef Node root
+    cdef Place first
+    root.level = 0
+    locate(&first, &root, it.start)
+    return (it.ops.cursor_open(it.txn, TREE_KEYS, &it.cursor)
+            or it.ops.cursor_seek(it.cursor, first.name, it.end, &it.key, value))
+
+
+cdef int seek_in_node(IndexIter *it, kv_slice name, kv_slice *value) noexcept nogil:
+    """Moves to `name` in the current node, and lets the cursor end with the node or the range."""
+    cdef const Step *step = last_step(it)
+    memset(it.node_end, 0xFF, sizeof(it.node_end))
+    cdef kv_slice end = in_node(it.node_end, sizeof(it.node_end), &step.node,
+                                it.end if step.has_end else kv_slice(NULL, 0))
+    if not step.has_end:
+        end.n = sizeof(it.node_end)
+    return it.ops.cursor_seek(it.tails, name, end, &it.key, value)
+
+
+cdef int enter_node(IndexIter *it, kv_slice *value) noexcept nogil:
+    """Follows the link at the current name, and moves to the node's first name in the range."""
+    cdef const Step *above = last_step(it)
+    cdef uint32_t level = above.node.level if above else 0
+    cdef Place first
+    cdef Link link
+    cdef Step step
+    cdef int rc = link_decode(value[0], level, &link)
+    step.name = it.key
+    step.node = link.node
+    step.has_start = (above == NULL or above.has_start) and leads_to(it.key, level, it.start)
+    step.has_end = (above == NULL or above.has_end) and leads_to(it.key, level, it.end)
+    kv_put_bytes(&it.path, &step, sizeof(Step))
+    if it.path.err:
+        return REC_NOMEM
+    if rc == REC_OK and it.tails == NULL:
+        rc = it.ops.cursor_open(it.txn, TREE_TAILS, &it.tails)
+    locate(&first, &step.node, it.start if step.has_start else kv_slice(NULL, 0))
+    return rc or seek_in_node(it, first.name, value)
+
+
+cdef int leave_node(IndexIter *it, kv_slice *value) noexcept nogil:
+    """Moves to the name after the link to the current node."""
+    cdef kv_slice name = last_step(it).name
+    it.path.n -= sizeof(Step)
+    cdef int rc = required(seek_in_node(it, name, value)) if it.path.n else REC_OK
+    return rc or next_name(it, value)
 
 
 cdef int iter_next(IndexIter *it) noexcept nogil:
-    cdef kv_slice v
-    cdef int rc = REC_OK
+    cdef kv_slice value
     if it.mode == ITER_SINGLE:
         it.mode = ITER_DONE
         return index_get(it.ops, it.txn, it.start, &it.meta)
     if it.mode == ITER_DONE:
         return REC_NONE
-    if it.bucket.n == 0:
-        rc = it.ops.cursor_next(it.cursor, &it.key, &v) if it.cursor else iter_seek(it, &it.key, &v)
-        if rc != REC_OK:
-            return rc
-        if it.key.n != BUCKET_KEY_BYTES:
-            rc = meta_decode(v, &it.meta)
-        elif v.n == 0 or v.n % META_BYTES:
-            return REC_CORRUPT
+    cdef int rc = next_name(it, &value) if it.cursor else first_name(it, &value)
+    while rc == REC_OK or (rc == REC_NONE and it.path.n):
+        if rc == REC_NONE:
+            rc = leave_node(it, &value)
+        elif is_link(it.key, value):
+            rc = enter_node(it, &value)
+        elif it.path.n == 0 and not is_cut(it.key):
+            rc = meta_decode(value, &it.meta)
+            break
         else:
-            it.bucket = v
-    if it.bucket.n:
-        rc = bucket_entry(it.ops, it.txn, it.bucket.p, &it.meta, &it.key)
-        it.bucket.p += META_BYTES
-        it.bucket.n -= META_BYTES
-    if rc == REC_OK and it.mode == ITER_RANGE and kv_slice_cmp(it.key, it.end) >= 0:
-        return REC_NONE
+            # The key of a cut name may be outside the range, at either end.
+            rc = meta_decode(value, &it.meta) or read_long_key(it.ops, it.txn, &it.meta, &it.key)
+            if rc == REC_OK and kv_slice_cmp(it.key, it.start) >= 0:
+                rc = REC_OK if is_below(it.key, it.end) else REC_NONE
+                break
+            rc = rc or next_name(it, &value)
+    it.start.n = 0          # all later keys are above it, and the caller may reuse its bytes
     return rc
 
 

@@ -29,9 +29,7 @@ cdef enum:
     REC_VERSION = 1
     REC_KEY_BYTES = 16
     REC_HEAD_BYTES = 24
-    REC_CHUNK_BYTES = 65536
-    REC_TOMBSTONE = 1        # flags
-    REC_CHUNKED = 2
+    REC_TOMBSTONE = 1        # the only flag
 
     SCRATCH_KEEP = 1 << 20   # larger scratch buffers are released after use
 
@@ -81,9 +79,8 @@ cdef inline kv_slice id_key(uint8_t *space, uint64_t id) noexcept nogil:
     kv_store_be64(space, id)
     return kv_slice(space, 8)
 
-cdef inline uint32_t record_chunks(const Record *rec) noexcept nogil:
-    """Returns the number of chunks of a record from read_head or decode_record."""
-    return 1 + <uint32_t>((rec.kv_bytes - rec.kv.n + REC_CHUNK_BYTES - 1) // REC_CHUNK_BYTES)
+# Returns the number of chunks of a record from read_head or decode_record.
+cdef uint32_t record_chunks(const Record *rec) noexcept nogil
 
 # Appends the record of `kv` at (main, sub). `flags` is REC_TOMBSTONE or 0. *crc covers all chunks.
 cdef int append_record(const kv_store *ops, void *txn, uint64_t main, uint32_t sub, uint8_t flags,

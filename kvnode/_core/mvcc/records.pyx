@@ -1,15 +1,15 @@
 """Records: each holds one version of one key, in TREE_REVS.
 
 The state machine appends them. Range, the watch hub, freeing and the scrubber read them. Records
-are encoded and read in place, in the store's pages. Only messages above 64 KiB are copied, because
-they are split into chunks.
+are encoded and read in place, in the store's pages. Only those that are split into chunks are
+copied.
 
 The tree's key is main u64 BE, sub u32 BE, chunk u32 BE, so records are in log order.
 The value of chunk 0:
 
     0  u32 crc32c of bytes 4..
     4  u8  version = 1
-    5  u8  flags: 1 tombstone, 2 chunked
+    5  u8  flags: 1 tombstone
     6  u8  depth: counts the key's versions from 1, modulo 64; continues across deletes
     7  u8  zero
     8  u64 prev_main: previous record of the key, 0 = none; across deletes too
@@ -17,9 +17,14 @@ The value of chunk 0:
     20 u32 kv_bytes: length of the whole KeyValue message
     24 the message as etcd marshals it; a tombstone has only key and mod_revision
 
-Chunk 0 holds the first 64 KiB of the message, or everything before the value if that is longer. So
-reading the key takes one chunk. Each later chunk holds a u32 CRC and the next 64 KiB; only the last
-may be shorter. Each CRC continues the previous one, which detects a chunk from another record.
+LMDB keeps a value of up to about 2,000 bytes in a leaf, with its neighbours. A larger one gets whole
+pages, so 4,200 bytes would take 8,192. Such a record is therefore cut into chunks that fill whole
+pages, and a rest. The rest comes first, in up to four small chunks that share leaves. A larger rest
+gets a page too. Above 64 KiB, chunks of 16 pages are cut off first.
+
+Chunk 0 holds at least everything before the value, so reading the key takes one chunk. Each later
+chunk holds a u32 CRC and the next part of the message. Each CRC continues the previous one, which
+detects a chunk from another record. A message of 5,000 bytes is cut into 630, 294 and 4,076 bytes.
 
 Example: key "a" = "1" put at revision 2 in an empty store:
 
@@ -28,7 +33,7 @@ Example: key "a" = "1" put at revision 2 in an empty store:
 
 Invariants:
 1. No byte is used before its CRC is checked. Any damage yields REC_CORRUPT.
-2. A record is chunked exactly if kv_bytes > 64 KiB. The chunks add up to kv_bytes.
+2. The chunks add up to kv_bytes. The sizes of later chunks follow from what chunk 0 leaves.
 3. prev is an earlier revision than the record's own.
 4. The crc that append_record returns covers every byte of every chunk.
 
@@ -51,6 +56,16 @@ from kvnode.base.errors import CorruptionError, DiskError
 
 kv_crc_init()
 
+# These suit LMDB with pages of 4 KiB, but they are part of the format on every machine.
+cdef enum:
+    CRC_BYTES = 4
+    PAGE_BYTES = 4096
+    PAGE_HEAD_BYTES = 16          # once for all pages of a value
+    LEAF_VALUE_BYTES_MAX = 2014
+    SMALL_CHUNK_BYTES = 654       # six fill a leaf
+    REST_BYTES_MAX = 4 * SMALL_CHUNK_BYTES - REC_HEAD_BYTES - 3 * CRC_BYTES
+    LARGE_CHUNK_BYTES = 16 * PAGE_BYTES - PAGE_HEAD_BYTES   # longer runs of free pages are rare
+
 
 cdef int raise_for(int rc) except -1 nogil:
     with gil:
@@ -59,6 +74,25 @@ cdef int raise_for(int rc) except -1 nogil:
         if rc == REC_FAILED:
             raise DiskError("the store failed")
         raise CorruptionError("stored data is damaged")
+
+
+# --- chunks -------------------------------------------------------------------------------------
+
+cdef inline size_t chunk_bytes(size_t left, size_t head) noexcept nogil:
+    """Returns how many of a message's last `left` bytes go into a chunk that has `head` bytes."""
+    cdef size_t rest = min(left, (PAGE_HEAD_BYTES + head + left) % PAGE_BYTES)
+    if 0 < rest <= REST_BYTES_MAX and head + left <= LARGE_CHUNK_BYTES:
+        return min(rest, SMALL_CHUNK_BYTES - head)
+    return min(left, LARGE_CHUNK_BYTES - head)
+
+
+cdef uint32_t record_chunks(const Record *rec) noexcept nogil:
+    cdef size_t left = rec.kv_bytes - rec.kv.n
+    cdef uint32_t count = 1
+    while left:
+        left -= chunk_bytes(left, CRC_BYTES)
+        count += 1
+    return count
 
 
 # --- append -------------------------------------------------------------------------------------
@@ -80,7 +114,7 @@ cdef int append_record(const kv_store *ops, void *txn, uint64_t main, uint32_t s
     cdef size_t n = kv_size(kv)
     cdef uint8_t space[REC_KEY_BYTES]
     cdef uint8_t *d
-    if n > REC_CHUNK_BYTES:
+    if REC_HEAD_BYTES + n > LEAF_VALUE_BYTES_MAX:
         return append_chunked(ops, txn, main, sub, flags, depth, prev_main, prev_sub, kv, n, crc)
     if ops.append(txn, TREE_REVS, record_key(space, main, sub, 0), REC_HEAD_BYTES + n, &d) != ST_OK:
         return REC_FAILED
@@ -126,20 +160,20 @@ cdef int append_chunked(const kv_store *ops, void *txn, uint64_t main, uint32_t 
     parts[3] = kv.value
     parts[4] = kv_slice(&lease[0], write_int_field(lease, 0x30, kv.lease) - lease)
     cdef size_t head = REC_HEAD_BYTES
-    cdef size_t size = max(parts[0].n + parts[1].n + parts[2].n, <size_t>REC_CHUNK_BYTES)
+    cdef size_t size = max(parts[0].n + parts[1].n + parts[2].n, chunk_bytes(n, head))
     crc[0] = 0
     while n:
         if ops.append(txn, TREE_REVS, record_key(space, main, sub, chunk), head + size, &d):
             return REC_FAILED
         if chunk == 0:
-            fill_head(d, flags | REC_CHUNKED, depth, prev_main, prev_sub, <uint32_t>n)
+            fill_head(d, flags, depth, prev_main, prev_sub, <uint32_t>n)
         take_bytes(d + head, parts, size)
         crc[0] = kv_crc32c(crc[0], d + 4, head - 4 + size)
         kv_store_u32(d, crc[0])
         n -= size
         chunk += 1
-        head = 4
-        size = min(n, <size_t>REC_CHUNK_BYTES)
+        head = CRC_BYTES
+        size = chunk_bytes(n, head)
     return REC_OK
 
 
@@ -165,15 +199,10 @@ cdef int decode_record(kv_slice value, uint64_t main, uint32_t sub, Record *rec)
         prev_sub=kv_load_u32(p + 16), kv_bytes=kv_load_u32(p + 20), crc=kv_load_u32(p),
         kv=kv_slice(p + REC_HEAD_BYTES, part),
     )
-    if (p[4] != REC_VERSION or (p[5] & ~(REC_TOMBSTONE | REC_CHUNKED)) or p[7] or p[6] >= 64):
+    if p[4] != REC_VERSION or p[5] & ~REC_TOMBSTONE or p[7] or p[6] >= 64 or part > rec.kv_bytes:
         return REC_CORRUPT
     # Invariant 3. Without it, following prev could loop forever.
     if rec.prev_main > main or (rec.prev_main == main and rec.prev_sub >= sub):
-        return REC_CORRUPT
-    if rec.flags & REC_CHUNKED:
-        if part < REC_CHUNK_BYTES or part > rec.kv_bytes or rec.kv_bytes <= REC_CHUNK_BYTES:
-            return REC_CORRUPT
-    elif part != rec.kv_bytes or part > REC_CHUNK_BYTES:
         return REC_CORRUPT
     return REC_OK
 
@@ -192,12 +221,12 @@ cdef int finish_record(const kv_store *ops, void *txn, Record *rec, kv_buf *buf)
     cdef size_t want
     cdef uint32_t chunk = 1, sum = rec.crc
     cdef int st
-    if not rec.flags & REC_CHUNKED:
+    if rec.kv.n == rec.kv_bytes:
         return REC_OK
     kv_buf_clear(buf)
     kv_put_bytes(buf, rec.kv.p, rec.kv.n)
     while buf.n < rec.kv_bytes and not buf.err:
-        want = min(rec.kv_bytes - buf.n, <size_t>REC_CHUNK_BYTES)
+        want = chunk_bytes(rec.kv_bytes - buf.n, CRC_BYTES)
         st = ops.get(txn, TREE_REVS, record_key(space, rec.main, rec.sub, chunk), &value)
         if st != ST_OK:
             return required(st)

@@ -87,7 +87,7 @@ cdef int prepare_put(TxnRun *t, const PutReq *r) except -1 nogil:
     cdef int code = put_prepare(t.w, r)
     if code != CODE_OK:
         return code
-    measure_put(t.w, t.budget, r, &cost)
+    measure_put(t.w, r, &cost)
     if r.ignore_value or r.ignore_lease:
         if deleted_before(t, r.key):
             return CODE_KEY_NOT_FOUND

@@ -10,7 +10,7 @@ The checks:
  2. The key's entry in TREE_KEYS points to a later record, or to this one with matching fields.
  3. A predecessor above the compact revision exists, has the same key, and is one version earlier.
  4. Every record of depth 0 is in TREE_HIST, and every entry there points to such a record.
- 5. Every entry in TREE_KEYS, also in buckets, points to a matching record of its key. A live key
+ 5. Every entry in TREE_KEYS and TREE_TAILS points to a matching record of its key. A live key
     with a lease is listed in TREE_LEASE_KEYS.
  6. Every lease has a correct CRC. Every entry in TREE_LEASE_KEYS belongs to an existing lease, and
     points to the latest record of a live key with that lease.
@@ -233,7 +233,7 @@ cdef bint scan_keys(Slice c, kv_slice start, uint64_t count_max) except -1 nogil
     if rc == REC_OK:
         pause_at(c, it.key)
     elif rc == REC_CORRUPT:
-        # A bucket's keys are read from their records, so the scan cannot pass a damaged one.
+        # Long keys are read from their records, so the scan cannot pass a damaged one.
         note(c, it.key, b"an entry is damaged, so the rest of the key tree was not checked")
     iter_close(&it)
     return rc != REC_FAILED

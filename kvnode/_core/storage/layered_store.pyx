@@ -36,7 +36,7 @@ from kvnode._core.storage.memtable cimport (
     table_commit, table_find, table_next, table_seek, table_sort, table_write, value_of, visible,
 )
 from kvnode._core.storage.store cimport (
-    ST_FAILED, ST_KEY_MAX, ST_NOTFOUND, ST_OK, TREE_COUNT, Store, kv_store,
+    ST_FAILED, ST_KEY_MAX, ST_NOTFOUND, ST_OK, TREE_COUNT, Store, is_below, kv_store,
 )
 
 from kvnode._core.storage.store_txn import ReadTxn, StoreError, WriteTxn
@@ -99,6 +99,7 @@ ctypedef struct Cursor:
     Txn *txn
     Cursor *next
     int tree
+    kv_slice end
     void *base
     int base_status
     kv_slice base_key
@@ -346,7 +347,7 @@ cdef int check_last(Txn *t, int tree, kv_slice key) noexcept nogil:
         return ST_OK
     if cursor_open(t, tree, &cursor) != ST_OK:
         return ST_FAILED
-    cdef int status = cursor_seek(cursor, key, &found, &value)
+    cdef int status = cursor_seek(cursor, key, kv_slice(NULL, 0), &found, &value)
     cursor_close(cursor)
     if status == ST_OK:
         return fail(t, b"append of a key that does not sort last")
@@ -437,7 +438,7 @@ cdef int settle(Cursor *c, kv_slice *key, kv_slice *value) noexcept nogil:
                 version = visible(layer.table, c.nodes[i], layer.snapshot)
                 if version == NULL:
                     version = older
-        if c.current == 0:
+        if c.current == 0 or not is_below(key[0], c.end):
             return ST_NOTFOUND
         if version == NULL and c.current & (1 << LAYERS_MAX):
             value[0] = c.base_value
@@ -449,7 +450,8 @@ cdef int settle(Cursor *c, kv_slice *key, kv_slice *value) noexcept nogil:
     return ST_FAILED
 
 
-cdef int cursor_seek(void *cursor, kv_slice start, kv_slice *key, kv_slice *value) noexcept nogil:
+cdef int cursor_seek(void *cursor, kv_slice start, kv_slice end, kv_slice *key,
+                     kv_slice *value) noexcept nogil:
     cdef Cursor *c = <Cursor *>cursor
     cdef Layer *layer
     cdef int i
@@ -458,12 +460,10 @@ cdef int cursor_seek(void *cursor, kv_slice start, kv_slice *key, kv_slice *valu
     for i in range(c.txn.layer_count):
         layer = &c.txn.layers[i]
         c.nodes[i] = table_seek(layer.table, c.tree, start) if layer.snapshot else NULL
-    c.base_status = c.txn.env.base.cursor_seek(c.base, start, &c.base_key, &c.base_value)
+    c.end = end
+    c.base_status = c.txn.env.base.cursor_seek(c.base, start, kv_slice(NULL, 0), &c.base_key,
+                                               &c.base_value)
     return settle(c, key, value)
-
-
-cdef int cursor_first(void *cursor, kv_slice *key, kv_slice *value) noexcept nogil:
-    return cursor_seek(cursor, kv_slice(<const uint8_t *>b"", 0), key, value)
 
 
 cdef int cursor_next(void *cursor, kv_slice *key, kv_slice *value) noexcept nogil:
@@ -507,7 +507,7 @@ cdef class LayeredStore(Store):
             env=&self.env, begin_write=begin_write, commit=commit, abort=abort,
             begin_read=begin_read, end_read=end, get=get, put=put,
             append=append, delete=delete, cursor_open=cursor_open, cursor_close=cursor_close,
-            cursor_seek=cursor_seek, cursor_first=cursor_first, cursor_next=cursor_next,
+            cursor_seek=cursor_seek, cursor_next=cursor_next,
             used_bytes=used_bytes, entries=entries, last_error=last_error,
         )
         if memory_bytes:

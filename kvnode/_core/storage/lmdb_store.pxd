@@ -1,5 +1,6 @@
 """Declarations of lmdb_store.pyx: the part of liblmdb's API that is used, and LmdbStore."""
 
+from kvnode._core.bytes.buf cimport kv_slice
 from kvnode._core.storage.store cimport TREE_COUNT, Store
 
 cdef extern from "lmdb.h" nogil:
@@ -92,6 +93,7 @@ ctypedef struct lm_cur:
     lm_cur *next            # in the transaction's list of open cursors
     lm_cur *prev
     MDB_cursor *cursor
+    kv_slice end
     bint ended
 
 ctypedef struct lm_txn:

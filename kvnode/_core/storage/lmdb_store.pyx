@@ -30,7 +30,9 @@ from posix.unistd cimport fdatasync
 
 from kvnode._core.bytes.buf cimport kv_slice
 from kvnode._core.shared.meters cimport Histogram, meter_now_ns
-from kvnode._core.storage.store cimport ST_FAILED, ST_KEY_MAX, ST_NOTFOUND, ST_OK, kv_store
+from kvnode._core.storage.store cimport (
+    ST_FAILED, ST_KEY_MAX, ST_NOTFOUND, ST_OK, is_below, kv_store,
+)
 
 from kvnode._core.shared import metrics
 from kvnode._core.storage.store_txn import ReadTxn, StoreError, WriteTxn
@@ -43,7 +45,8 @@ cdef enum:
     RELEASE_CHUNK_BYTES = 16 << 20
 
 TREE_NAMES = (
-    b"meta", b"revs", b"keys", b"hist", b"sessions", b"leases", b"lease_keys", b"auth", b"blocks"
+    b"meta", b"revs", b"keys", b"hist", b"sessions", b"leases", b"lease_keys", b"auth", b"blocks",
+    b"tails",
 )
 assert len(TREE_NAMES) == TREE_COUNT
 
@@ -305,20 +308,18 @@ cdef void lm_cursor_close(void *cur) noexcept nogil:
 cdef int step(lm_cur *c, MDB_val key, MDB_cursor_op op, kv_slice *k, kv_slice *v) noexcept nogil:
     cdef MDB_val val
     cdef int rc = mdb_cursor_get(c.cursor, &key, &val, op)
-    c.ended = rc == MDB_NOTFOUND
-    if rc:
+    c.ended = rc == MDB_NOTFOUND or (rc == 0 and not is_below(to_slice(key), c.end))
+    if rc or c.ended:
         return ST_NOTFOUND if c.ended else fail_txn(c.txn, rc, b"cursor")
     k[0] = to_slice(key)
     v[0] = to_slice(val)
     return ST_OK
 
 
-cdef int lm_cursor_first(void *cur, kv_slice *k, kv_slice *v) noexcept nogil:
-    return step(<lm_cur *>cur, MDB_val(0, NULL), MDB_FIRST, k, v)
-
-
-cdef int lm_cursor_seek(void *cur, kv_slice key, kv_slice *k, kv_slice *v) noexcept nogil:
-    return step(<lm_cur *>cur, to_val(key), MDB_SET_RANGE if key.n else MDB_FIRST, k, v)
+cdef int lm_cursor_seek(void *cur, kv_slice start, kv_slice end, kv_slice *k,
+                        kv_slice *v) noexcept nogil:
+    (<lm_cur *>cur).end = end
+    return step(<lm_cur *>cur, to_val(start), MDB_SET_RANGE if start.n else MDB_FIRST, k, v)
 
 
 cdef int lm_cursor_next(void *cur, kv_slice *k, kv_slice *v) noexcept nogil:
@@ -394,8 +395,8 @@ cdef class LmdbStore(Store):
             begin_read=lm_begin_read, end_read=lm_end_read, get=lm_get, put=lm_put,
             append=lm_append, delete=lm_delete,
             cursor_open=lm_cursor_open, cursor_close=lm_cursor_close, cursor_seek=lm_cursor_seek,
-            cursor_first=lm_cursor_first, cursor_next=lm_cursor_next,
-            used_bytes=lm_used_bytes, entries=lm_entries, last_error=lm_last_error,
+            cursor_next=lm_cursor_next, used_bytes=lm_used_bytes, entries=lm_entries,
+            last_error=lm_last_error,
         )
         self.find_database()
 

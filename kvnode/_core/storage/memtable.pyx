@@ -268,7 +268,7 @@ cdef int find_from(const kv_store *ops, void *txn, int tree, kv_slice key) noexc
     cdef kv_slice found, value
     cdef int status = ops.cursor_open(txn, tree, &cursor)
     if status == ST_OK:
-        status = ops.cursor_seek(cursor, key, &found, &value)
+        status = ops.cursor_seek(cursor, key, kv_slice(NULL, 0), &found, &value)
         ops.cursor_close(cursor)
     return status
 

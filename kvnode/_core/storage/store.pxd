@@ -4,16 +4,19 @@ lmdb_store.pyx implements it over LMDB, and tests/ext/memory_store.pyx in memory
 puts memtables in front of either. A store holds TREE_COUNT ordered trees. Keys are at most
 ST_KEY_MAX bytes long.
 
-Functions return ST_OK, ST_NOTFOUND (no such key, or the end of the tree) or ST_FAILED (no space
+Functions return ST_OK, ST_NOTFOUND (no such key, or a cursor's end) or ST_FAILED (no space
 or an I/O error; last_error has the message). After ST_FAILED the transaction must be aborted.
 
 Returned slices point into the store. They are valid until the transaction writes or ends. A cursor
 remains usable after a write, but must seek again. Ending a transaction closes its open cursors.
+
+A cursor must step over the deleted entries that a memtable remembers. So give it an end, rather
+than stop at the first key that is too high. That key may follow a million deleted ones.
 """
 
 from libc.stdint cimport uint8_t, uint64_t
 
-from kvnode._core.bytes.buf cimport kv_slice
+from kvnode._core.bytes.buf cimport kv_slice, kv_slice_cmp
 
 cdef enum:
     ST_OK = 0
@@ -31,7 +34,8 @@ cdef enum:
     TREE_LEASE_KEYS = 6  # (lease, revision) of each attached key
     TREE_AUTH = 7
     TREE_BLOCKS = 8      # the number of keys in each block of TREE_KEYS, and its changes
-    TREE_COUNT = 9
+    TREE_TAILS = 9       # continues TREE_KEYS for long keys that start alike
+    TREE_COUNT = 10
 
 ctypedef struct kv_store:
     void *env
@@ -50,9 +54,10 @@ ctypedef struct kv_store:
     # cursors
     int (*cursor_open)(void *txn, int tree, void **cur) noexcept nogil
     void (*cursor_close)(void *cur) noexcept nogil
-    # Moves to the first key >= `key`.
-    int (*cursor_seek)(void *cur, kv_slice key, kv_slice *k, kv_slice *v) noexcept nogil
-    int (*cursor_first)(void *cur, kv_slice *k, kv_slice *v) noexcept nogil
+    # Moves to the first key >= `start`. Until the next seek, the cursor stops before `end`, unless
+    # that is empty. `end` is not copied. Both may be longer than ST_KEY_MAX.
+    int (*cursor_seek)(void *cur, kv_slice start, kv_slice end, kv_slice *k,
+                       kv_slice *v) noexcept nogil
     int (*cursor_next)(void *cur, kv_slice *k, kv_slice *v) noexcept nogil
     # bytes of live pages (all trees), and the number of entries of a tree
     uint64_t (*used_bytes)(void *txn) noexcept nogil
@@ -62,6 +67,10 @@ ctypedef struct kv_store:
 # The base class of Python objects that own a kv_store.
 cdef class Store:
     cdef kv_store ops
+
+cdef inline bint is_below(kv_slice key, kv_slice end) noexcept nogil:
+    """An empty `end` is above all keys."""
+    return end.n == 0 or kv_slice_cmp(key, end) < 0
 
 # A pass over one tree in key order:
 #
@@ -77,12 +86,17 @@ ctypedef struct Scan:
     int status
     bint started
 
-cdef inline Scan scan_open(const kv_store *ops, void *txn, int tree, kv_slice start) noexcept nogil:
-    """Starts at the first key >= `start`. A failure is reported by scan_close."""
+cdef inline Scan scan_range(const kv_store *ops, void *txn, int tree, kv_slice start,
+                            kv_slice end) noexcept nogil:
+    """Yields the keys of [start, end). `end` must outlive the scan. scan_close reports failures."""
     cdef Scan scan = Scan(ops, NULL, start, start, ST_FAILED, False)
     if ops.cursor_open(txn, tree, &scan.cursor) == ST_OK:
-        scan.status = ops.cursor_seek(scan.cursor, start, &scan.key, &scan.value)
+        scan.status = ops.cursor_seek(scan.cursor, start, end, &scan.key, &scan.value)
     return scan
+
+cdef inline Scan scan_open(const kv_store *ops, void *txn, int tree, kv_slice start) noexcept nogil:
+    """Yields all keys from `start` on."""
+    return scan_range(ops, txn, tree, start, kv_slice(NULL, 0))
 
 cdef inline bint scan_next(Scan *scan) noexcept nogil:
     if scan.started and scan.status == ST_OK:

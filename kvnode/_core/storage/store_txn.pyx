@@ -16,7 +16,7 @@ from kvnode._core.bytes.buf cimport kv_slice
 from kvnode._core.bytes.slices cimport bytes_of, slice_of
 from kvnode._core.storage cimport store as st
 from kvnode._core.storage.store cimport (
-    ST_FAILED, ST_NOTFOUND, Scan, scan_close, scan_next, scan_open,
+    ST_FAILED, ST_NOTFOUND, Scan, scan_close, scan_next, scan_range,
 )
 
 from kvnode.base.errors import DiskError
@@ -30,6 +30,7 @@ TREE_LEASES = st.TREE_LEASES
 TREE_LEASE_KEYS = st.TREE_LEASE_KEYS
 TREE_AUTH = st.TREE_AUTH
 TREE_BLOCKS = st.TREE_BLOCKS
+TREE_TAILS = st.TREE_TAILS
 TREE_COUNT = st.TREE_COUNT
 
 
@@ -74,10 +75,10 @@ cdef class ReadTxn:
         self.need()
         return self.ops.used_bytes(self.txn)
 
-    def items(self, int tree, bytes start not None=b""):
-        """Yields (key, value) pairs, from the first key >= `start`."""
+    def items(self, int tree, bytes start not None=b"", bytes end not None=b""):
+        """Yields the (key, value) pairs of [start, end). An empty `end` is above all keys."""
         self.need()
-        cdef Scan scan = scan_open(self.ops, self.txn, tree, slice_of(start))
+        cdef Scan scan = scan_range(self.ops, self.txn, tree, slice_of(start), slice_of(end))
         try:
             while scan_next(&scan):
                 yield bytes_of(scan.key), bytes_of(scan.value)

@@ -378,7 +378,8 @@ cdef class WatchHub:
         cdef int64_t reading = self.scan_main if self.scan_sub else 0
         if ops.cursor_open(self.reader.txn, TREE_REVS, &cur) != ST_OK:
             return REC_FAILED
-        st = ops.cursor_seek(cur, record_key(seek, self.scan_main, self.scan_sub, 0), &key, &val)
+        st = ops.cursor_seek(cur, record_key(seek, self.scan_main, self.scan_sub, 0),
+                             kv_slice(NULL, 0), &key, &val)
         while st == ST_OK:
             rc = decode_record_key(key, &main, &sub, &chunk)
             if rc != REC_OK or <int64_t> main >= self.end:

@@ -2,9 +2,7 @@
 
 from __future__ import annotations
 
-from itertools import takewhile
-
-from kvnode._core.auth.records import NUMBER, ROLE, USER
+from kvnode._core.auth.records import NUMBER, ROLE, USER, records_end
 from kvnode._core.storage.store_txn import TREE_AUTH
 from kvnode.api.node import User
 from kvnode.base.limits import NAME_BYTES_MAX
@@ -26,8 +24,7 @@ class StoredUsers:
         if self.view.store is None:
             return []
         with self.view.begin_read() as txn:
-            records = txn.items(TREE_AUTH, prefix)
-            return list(takewhile(lambda record: record[0].startswith(prefix), records))
+            return list(txn.items(TREE_AUTH, prefix, records_end(prefix)))
 
     def user(self, name: str) -> User | None:
         found = self.get(USER + name.encode())

@@ -6,6 +6,7 @@ import random
 import struct
 from collections.abc import Iterator
 from dataclasses import replace
+from itertools import product
 
 import pytest
 from hypothesis import given, settings
@@ -82,6 +83,18 @@ def churn_and_count(seed: int, block_max: int) -> None:
 def test_counts_match_the_reference_at_every_revision(examples: int) -> None:
     test = given(st.integers(0, 1 << 32), st.sampled_from([2, 3, 8, 16]))(churn_and_count)
     settings(max_examples=examples, deadline=None, derandomize=True)(test)()
+
+
+def test_a_long_key_between_two_runs_of_empty_blocks_is_found() -> None:
+    for between, live in product(range(8, 17), ([b"b"], [b"b", b"bb"])):
+        w = Writer(MemStore())
+        doomed = [b"%c%02d" % (run, n) for run, count in zip(b"ace", (60, between, 60), strict=True)
+                  for n in range(count)]
+        w.write(*((key, b"") for key in (*doomed, *live, b"d" * 600)))
+        w.write(*((key, None) for key in doomed))
+        r = Request(b"\0", b"\0")
+        assert in_txn(w, r) == execute(w.history, r)
+        w.close()
 
 
 def test_the_documented_example() -> None:

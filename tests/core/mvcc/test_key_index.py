@@ -13,6 +13,7 @@ from hypothesis import strategies as st
 from kvnode._core.mvcc import key_index
 from kvnode._core.storage.lmdb_store import LmdbStore
 from kvnode._core.storage.store import Store
+from kvnode._core.storage.store_txn import TREE_TAILS
 from kvnode.base.errors import CorruptionError
 from tests.ext.memory_store import MemStore
 from tests.oracle import key_index as oracle
@@ -32,7 +33,7 @@ def store(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Store]:
 
 
 def same_trees(w: Writer) -> None:
-    assert dict(w.txn.items(KEYS)) == oracle.tree_keys(w.history)
+    oracle.check_stored(w.txn, w.history)
 
 
 def some_keys(rng: random.Random, count: int) -> list[bytes]:
@@ -80,7 +81,7 @@ def test_entries_are_packed(store: Store) -> None:
     main, sub, lease = 2**63 - 1, 2**32 - 1, 2**64 - 1
     key_index.write(w.txn, main, sub, b"a", bytes(65534), lease)
     assert key_index.get(w.txn, b"a") == (main, sub, 2, 2, lease, False, 2)
-    packed = oracle.encode(b"a", oracle.Entry(main, 2, 2, lease, sub, 0, 2, 65535))
+    packed = oracle.encode(oracle.Entry(main, 2, 2, lease, sub, 0, 2, 65535))
     assert w.txn.get(KEYS, b"a") == packed
     for damaged in (packed + b"\0", *(packed[:size] for size in range(len(packed)))):
         w.txn.put(KEYS, b"a", damaged)
@@ -89,14 +90,38 @@ def test_entries_are_packed(store: Store) -> None:
     w.close()
 
 
-def test_bucket_disappears_with_its_last_key(store: Store) -> None:
+def test_a_link_disappears_with_its_last_key(store: Store) -> None:
     w = Writer(store)
     w.write((PREFIX + b"1", b"v"), (PREFIX + b"2", b"v"))
     last = w.write((PREFIX + b"1", None), (PREFIX + b"2", None))
     w.compact(last + 1)
     w.free(0, last + 1)
-    assert list(w.txn.items(KEYS)) == []
+    assert list(w.txn.items(KEYS)) == list(w.txn.items(TREE_TAILS)) == []
     assert list(w.txn.items(REVS)) == []
+    w.close()
+
+
+@pytest.mark.parametrize("seed", range(3))
+def test_keys_that_differ_around_the_ends_of_nodes(store: Store, seed: int) -> None:
+    rng = random.Random(seed)
+    sizes = [510 + 494 * level + more for level in range(4) for more in (-2, -1, 0, 1)]
+    names = sorted({fill * size + tail for fill in (b"\0", b"p", b"\xff") for size in sizes
+                    for tail in (b"", b"\0", b"\0\0", b"q", b"q" * 600, b"\xff")})
+    w = Writer(store)
+    for _ in range(12):
+        values = rng.choice(([b"v"], [b"v", None], [None]))
+        w.write(*((key, rng.choice(values)) for key in rng.sample(names, rng.choice((3, 40, 200)))))
+        if rng.random() < 0.5:
+            old = w.history.compacted
+            w.compact(w.write((b"mark", b"")))
+            w.free(old, w.history.compacted)
+        same_trees(w)
+        present = set(w.history.keys) - w.history.freed
+        assert {key for key in names if key_index.get(w.txn, key)} == present - {b"mark"}
+        for _ in range(40):
+            start, end = rng.choice(names), rng.choice(names)
+            assert [key for key, _ in key_index.scan(w.txn, start, end)] == sorted(
+                key for key in present if start <= key < end)
     w.close()
 
 

@@ -4,10 +4,13 @@ from __future__ import annotations
 
 import random
 import struct
+from contextlib import closing
+from pathlib import Path
 
 import pytest
 
 from kvnode._core.mvcc import key_index, records
+from kvnode._core.storage.lmdb_store import LmdbStore
 from kvnode._core.storage.store_txn import WriteTxn
 from kvnode.base.errors import CorruptionError
 from tests.ext.memory_store import MemStore
@@ -15,7 +18,7 @@ from tests.fuzz import fuzz_records
 from tests.oracle import records as oracle
 
 REVS = 1
-SIZES = [0, 1, 127, 128, 300, 65400, 65500, 65510, 65520, 65536, 65537, 131072, 131100, 400_000]
+SIZES = [0, 1, 127, 128, 300, 2100, 3000, 4200, 5000, 10_000, 65400, 65500, 65537, 131100, 400_000]
 
 
 def noise(n: int, seed: int = 1) -> bytes:
@@ -47,18 +50,33 @@ def test_encoding_matches_the_reference(size: int, key_size: int) -> None:
         assert entries(txn) == want
         assert crc == want_crc
         assert oracle.decode(want).kv == kv
-        flags = oracle.CHUNKED if len(want) > 1 else 0
-        assert key_index.read(txn, 9) == (flags, 1, 0, 0, kv)
+        assert key_index.read(txn, 9) == (0, 1, 0, 0, kv)
         assert key_index.read(txn, 10) is None
 
 
-def test_chunk_boundary_is_exact() -> None:
-    """A message of exactly 64 KiB needs one entry. One more byte requires a second."""
-    front = len(oracle.key_value(b"k", 9, 9, 1, b"x" * 65000)) - 65000
-    for extra, chunks in ((0, 1), (1, 2)):
-        with MemStore().begin_write() as txn:
-            key_index.write(txn, 9, 0, b"k", b"x" * (65536 - front + extra))
-            assert len(entries(txn)) == chunks
+def test_every_size_around_the_ends_of_chunks() -> None:
+    data = noise(70_000)
+    with MemStore().begin_write() as txn:
+        for end in (1990, 2580, 4056, 4056 + 630, 4056 + 2580, 8152, 65496):
+            for size in range(end - 60, end + 30):
+                key = b"%d" % size
+                key_index.write(txn, size, 0, key, data[:size])
+                kv = oracle.key_value(key, size, size, 1, data[:size])
+                want, _ = oracle.encode(oracle.Record(size, 0, 0, 1, (0, 0), kv))
+                assert list(txn.items(REVS, want[0][0])) == want
+                assert key_index.read(txn, size) == (0, 1, 0, 0, kv)
+
+
+@pytest.mark.parametrize("key_size", [20, 70, 170])
+@pytest.mark.parametrize(("size", "in_etcd"), [(4200, 6144), (5000, 6144), (10_000, 10_240)])
+def test_large_values_take_little_more_than_in_etcd(
+    tmp_path: Path, key_size: int, size: int, in_etcd: int
+) -> None:
+    """etcd keeps two such values in a leaf of whole pages."""
+    keys = [b"%0*d" % (key_size, n) for n in range(500)]
+    with closing(LmdbStore(tmp_path, 1 << 30)) as store, store.begin_write() as txn:
+        key_index.write_all(txn, 2, keys, bytes(size))
+        assert txn.used_bytes() <= 1.1 * in_etcd * len(keys)
 
 
 def test_tombstone_has_key_and_mod_revision() -> None:
@@ -72,7 +90,7 @@ def test_free_removes_every_chunk() -> None:
     with MemStore().begin_write() as txn:
         key_index.write(txn, 2, 0, b"k", noise(300_000))
         key_index.write(txn, 3, 0, b"k", b"small")
-        assert len(entries(txn)) == 6
+        assert len(entries(txn)) > 5
         key_index.free(txn, 3, 0, 3)
         assert [struct.unpack(">QII", k)[0] for k, _ in entries(txn)] == [3]
 
@@ -100,7 +118,7 @@ def test_corrupt_swapped_and_missing_chunks_are_detected() -> None:
         key_index.write(txn, 3, 0, b"l", noise(200_000, 4))
         good = dict(entries(txn))
         first, other = (struct.pack(">QII", main, 0, 1) for main in (2, 3))
-        last = struct.pack(">QII", 2, 0, 3)
+        last = max(name for name in good if name < struct.pack(">Q", 3))
         for name, bad in (
             (first, good[other]),  # a valid chunk of another record
             (first, good[first][:-1] + b"\0"),
@@ -129,7 +147,7 @@ def with_crc(body: bytes) -> bytes:
     [
         {"version": 2},
         {"flags": 4},
-        {"flags": 2},  # marked as chunked, but too short
+        {"flags": 2},
         {"depth": 64},
         {"zero": 1},
         {"prev": (9, 0)},  # points to itself, so walking the history would never end

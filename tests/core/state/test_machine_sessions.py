@@ -231,7 +231,7 @@ def retries(window: bool, seed: int) -> tuple[Pair, dict[bytes, int]]:
 def count_duplicates(pair: Pair, writes: dict[bytes, int]) -> int:
     """Counts duplicate writes, using the key versions in the store."""
     with pair.store.begin_read() as txn:
-        versions = {key: key_index.decode(key, v)[0].version for key, v in txn.items(TREE_KEYS)}
+        versions = {key: key_index.decode(v).version for key, v in txn.items(TREE_KEYS)}
     assert versions.keys() == writes.keys()
     return sum(versions[key] - count for key, count in writes.items())
 
