@@ -64,9 +64,10 @@ class Case(NamedTuple):
 
 
 class Setup(NamedTuple):
-    """Requests that prepare later cases."""
+    """Requests that prepare later cases. Without `flush`, their changes stay in the memtable."""
 
     requests: Sequence[Request]
+    flush: bool = True
 
 
 def key(n: int) -> bytes:
@@ -143,9 +144,20 @@ def transactions(keys: int) -> Iterator[Case]:
     yield Case("put keys", [PutBatch(tuple(Put(k, b"v") for k in some))])
     yield Case("put large values", [PutBatch((Put(b"big", bytes(limits.MIB)),) * 32)])
     yield Case("copy a large value", [PutBatch((Put(b"big", ignore_value=True),) * 32)])
-    yield Case("put long keys with one prefix",
-               [PutBatch(tuple(Put(LONG + b"%d" % n) for n in range(8000)))])
-    yield Case("delete those", [Delete(b"long/", b"long0")], "the keys that share a prefix")
+    alike = tuple(Put(LONG + b"%d" % (n * 7919 % keys)) for n in range(min(keys, 60_000)))
+    yield Case(f"publish {len(alike):,} long keys with one prefix", [Publish(alike)])
+    yield Case("delete those", [Delete(b"long/", b"long0")])
+    yield Case("put huge keys with one prefix",
+               [PutBatch(tuple(Put(b"c" * limits.MIB + b"%d" % n) for n in range(8)))])
+
+
+def beside_deleted_entries(keys: int) -> Iterator[Case | Setup]:
+    """The memtable remembers deleted entries, and these requests end just before them."""
+    empty = range(LEASE + 1, LEASE + 51)
+    yield Setup([LeaseGrant(lease, 60) for lease in (*empty, empty.stop)])
+    busy = [Put(b"m/%d" % (n % 100), lease=empty.stop) for n in range(min(keys, 150_000))]
+    yield Setup(puts(busy), flush=False)
+    yield Case("revoke empty leases beside a busy one", [LeaseRevoke(lease) for lease in empty])
 
 
 def users_and_leases(keys: int) -> Iterator[Case | Setup]:
@@ -180,12 +192,16 @@ def cases(keys: int) -> Iterator[Case | Setup]:
     yield Setup([*[history] * 63, Put(b"big", bytes(limits.MIB)), Put(b"b" * limits.MIB)])
     yield from publications(keys)
     yield from transactions(keys)
+    yield from beside_deleted_entries(keys)
     yield from users_and_leases(keys)
     yield Case("delete all keys", writing(Delete(b"a/", b"a0", prev_kv=True)))
     scans = batch_of(Txn((Compare(b"a/", 0, 0, end=b"a0"),)).encode(), 100)
     yield Case("compare deleted keys", scans)
     yield Case("compact", [Compact(0)])
     yield Case("compare them before they are freed", scans, "the progress of freeing")
+    yield Setup([MARK, Compact(0)], flush=False)
+    yield Case("compare a range before freed keys",
+               batch_of(Txn((Compare(b"a", 0, 0, end=b"a/"),)).encode(), 100))
 
 
 class Cost(NamedTuple):
@@ -225,7 +241,10 @@ def main(argv: Sequence[str] | None = None) -> int:
         machine = Machine(opened.store, 1, 1)
         for case in cases(args.keys):
             cost = measure(machine, case.requests, case.user if isinstance(case, Case) else 0)
-            opened.flusher.flush_now()
+            while isinstance(case, Setup) and machine.free_some(10_000):
+                pass
+            if isinstance(case, Case) or case.flush:
+                opened.flusher.flush_now()
             if isinstance(case, Setup):
                 assert cost.code == Code.OK, cost.code
                 continue
