@@ -35,13 +35,13 @@ class ApiServer(Server):
 
     name = "kube-apiserver"
 
-    def __init__(self, folder: Path, storage: Node, host: str) -> None:
+    def __init__(self, folder: Path, storage_address: str, host: str) -> None:
         self.host, (self.port,) = host, free_ports(1)
         self.ca = Authority(folder, "kubernetes-ca")
         serving = self.ca.issue("apiserver", uses=(SERVER,), hosts=(host,))
         (folder / "tokens.csv").write_text("admin-token,admin,admin,system:masters\n")
         super().__init__([
-            str(program("kube-apiserver")), f"--etcd-servers=http://{storage.address}",
+            str(program("kube-apiserver")), f"--etcd-servers=http://{storage_address}",
             f"--bind-address={host}", f"--secure-port={self.port}", f"--advertise-address={host}",
             "--endpoint-reconciler-type=none", "--service-cluster-ip-range=10.96.0.0/16",
             f"--tls-cert-file={serving.cert}", f"--tls-private-key-file={serving.key}",
@@ -116,7 +116,7 @@ class Namespace:
 def api_server(folder: Path, host: str = "127.0.0.1") -> Iterator[ApiServer]:
     """Runs an API server with its files in `folder`."""
     storage = Node(folder / "storage")
-    server = ApiServer(folder, storage, host)
+    server = ApiServer(folder, storage.address, host)
     with storage:
         try:
             server.start(SECONDS_MAX)
