@@ -10,7 +10,7 @@ from typing import NamedTuple
 from kvnode.base.durations import parse_duration
 from kvnode.base.errors import ConfigError
 from kvnode.loadgen.results import ALL, Figures, Turn, over_rounds
-from kvnode.loadgen.workload import WATCH, Workload
+from kvnode.loadgen.workload import Workload
 
 _SIGNS = {"<": operator.lt, "<=": operator.le, ">": operator.gt, ">=": operator.ge}
 _OBJECTIVE = re.compile(r"(?:([\w-]+):)?(p100|p\d\d?(?:\.\d+)?|max|errors|rate)([<>]=?)(.+)")
@@ -45,7 +45,7 @@ def parse_objectives(
     """
     names, compactions = {ALL}, set()
     for workload in workloads:
-        names.update(workload.operations, [WATCH] if workload.watchers else [])
+        names.update(workload.names)
         compactions |= {name for name, one in workload.operations.items() if one.kind == "compact"}
     objectives = [_parse(part) for part in text.replace(" ", "").split(",") if part]
     for objective in objectives:

@@ -68,13 +68,14 @@ class Recorder:
     """The figures of one turn so far. `names` lists the operations by their numbers."""
 
     def __init__(self, workload: Workload) -> None:
-        self.names = [*workload.operations, *([WATCH] if workload.watchers else [])]
+        self.names = workload.names
         self.timeline: list[Point] = []
         self.count = self.failed = 0
         self._totals = [_Totals(counts_keys=name == WATCH) for name in self.names]
         self._after_end = [np.empty(0, SAMPLE)]
-        self._in_all = np.array(
-            [name != WATCH and workload.operations[name].kind != "compact" for name in self.names])
+        self._in_all = np.array([
+            name in workload.operations and workload.operations[name].kind != "compact"
+            for name in self.names])
         self._intervals = 0
         self._intervals_per_point = 1
 

@@ -11,7 +11,7 @@ import numpy as np
 
 from kvnode.loadgen.objectives import Objective, misses, parse_objectives
 from kvnode.loadgen.results import ALL, Case, Run, Turn, over_rounds
-from kvnode.loadgen.workload import WATCH
+from kvnode.loadgen.workload import PROGRESS, WATCH
 
 COLUMNS = ("p50", "p99", "p99.9", "max")
 GAPS_SHOWN = 3
@@ -61,7 +61,7 @@ def _operations(run: Run) -> Iterator[tuple[Case, str, str]]:
         if case.load:
             yield case, ALL, title(case)
             continue
-        if len(set(names) - {ALL, WATCH}) == 1:
+        if len(set(names) - {ALL, WATCH, PROGRESS}) == 1:
             names.remove(ALL)
         for name in names:
             label = "events" if name == WATCH else name

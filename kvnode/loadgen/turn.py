@@ -87,10 +87,11 @@ class Load:
         self._ended = threading.Event()
         templates = [Template(number, operation, keys[operation.keys])
                      for number, operation in enumerate(workload.operations.values())]
+        watchers = [one for one in workload.watchers for _ in range(one.streams)]
         streams = [
-            WatchStream(
-                len(templates), keys[one.keys], one.per_stream, one.prev_kv, revision, self._tally)
-            for one in workload.watchers for _ in range(one.streams)]
+            WatchStream(len(templates), keys[one.keys], one, revision, self._tally,
+                        (number + 0.5) / len(watchers))
+            for number, one in enumerate(watchers)]
         self._links = connections(target, workload.all_conns)
         self._loop = SendLoop(
             templates, sources(workload), self._links[: workload.conns], streams,

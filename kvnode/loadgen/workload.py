@@ -22,8 +22,8 @@ from kvnode.base.limits import MIB
 from kvnode.base.option_parsers import parse_size
 
 BUILT_IN = {path.stem: path for path in sorted(Path(__file__).parent.glob("workloads/*.yaml"))}
-WATCH = "watch"
-"""The name under which the watchers appear among the operations of a result."""
+WATCH, PROGRESS = "watch", "progress"
+"""The names of the watchers' events and progress requests among the operations of a result."""
 DISTRIBUTIONS = ("uniform", "zipfian", "sequential", "latest", "new")
 REQUEST_BYTES_MAX = 32 * MIB
 
@@ -68,6 +68,7 @@ class Operation(Struct, forbid_unknown_fields=True, omit_defaults=True):
     limit: Span = 0
     serializable: bool = False
     keys_only: bool = False
+    physical: bool = True
 
     @property
     def own_rate(self) -> float:
@@ -87,6 +88,8 @@ class Watchers(Struct, forbid_unknown_fields=True):
     streams: Positive = 1
     per_stream: Positive = 1
     prev_kv: bool = False
+    progress_notify: bool = False
+    progress_every: Amount = 0
 
 
 class Workload(Struct, forbid_unknown_fields=True, kw_only=True):
@@ -111,14 +114,20 @@ class Workload(Struct, forbid_unknown_fields=True, kw_only=True):
         """Watches have their own connections, so that responses don't wait behind events."""
         return self.conns + min(sum(one.streams for one in self.watchers), self.conns)
 
+    @property
+    def names(self) -> list[str]:
+        """The names of everything that is measured, in the order of their numbers."""
+        asks = any(one.progress_every for one in self.watchers)
+        return [*self.operations, *[WATCH] * bool(self.watchers), *[PROGRESS] * asks]
+
 
 READS = ("range", "list", "count", "read-modify-write")
 _KINDS_WITH = {"txn_ops": ("batch", "swap"), "limit": ("range", "list"), "serializable": READS,
-               "keys_only": READS}
+               "keys_only": READS, "physical": ("compact",)}
 """The fields of an operation that only some kinds have."""
 
 _PARSERS = {
-    **dict.fromkeys(("duration", "warm_up", "every"), parse_duration),
+    **dict.fromkeys(("duration", "warm_up", "every", "progress_every"), parse_duration),
     **dict.fromkeys(("key_size", "value_size", "max_written"), parse_size),
 }
 
@@ -212,7 +221,9 @@ def _change(workload: Workload, field: str, value: Any) -> None:
     first_keys = next(iter(workload.keys))
     parts: list[Any]
     if field == "compact_interval":
-        workload.operations["compact"] = Operation("compact", first_keys, every=value)
+        physical = all(operation.physical for operation in operations)
+        workload.operations["compact"] = Operation(
+            "compact", first_keys, every=value, physical=physical)
         return
     if field == "count_only":
         parts = [operation for operation in operations if operation.kind == "range"]
@@ -235,9 +246,9 @@ def _check(workload: Workload) -> None:
     """Checks the rules that involve several fields, and fills in the name of a sole key set."""
     names = list(workload.keys)
     for name in [*names, *workload.operations]:
-        if not re.fullmatch(r"[\w-]+", name) or name in (WATCH, "all"):
+        if not re.fullmatch(r"[\w-]+", name) or name in (WATCH, PROGRESS, "all"):
             raise ValueError(f"`{name}` can't be a name: use letters, digits and dashes, and "
-                             f"neither `{WATCH}` nor `all`")
+                             f"none of `{WATCH}`, `{PROGRESS}` and `all`")
     parts: list[Operation | Watchers] = [*workload.operations.values(), *workload.watchers]
     for part in parts:
         if not part.keys and len(names) == 1:

@@ -66,6 +66,11 @@ def skip_second_version(response: Any) -> None:
         response.events.remove(event)
 
 
+def notify_early(response: Any) -> None:
+    if any(event.kv.version == 2 for event in response.events):
+        response.CopyFrom(rpc_pb2.WatchResponse(header={"revision": 10**9}, watch_id=-1))
+
+
 def cancel(**fields: Any) -> Edit:
     def lie(response: Any) -> None:
         if response.events:
@@ -188,6 +193,8 @@ LIES = {
                               lambda r: damage(e.prev_kv for e in r.events)),
     "watch-repeats": Lie("put watch", "Watch", BAD_EVENTS,
                          lambda r: r.events.extend(r.events[-1:])),
+    "watch-early-progress": Lie("put watch", "Watch",
+                                "a progress notification came before its events", notify_early),
     "watch-skips": Lie("put watch", "Watch", BAD_EVENTS, skip_second_version),
 }
 QUICK = ("swap-ignores-comparison", "list-stale", "watch-canceled")

@@ -28,6 +28,7 @@ cdef class Template:
     cdef bint latest_keys
     cdef bint serializable
     cdef bint keys_only
+    cdef bint physical         # a compaction responds only when its work is done
     cdef int64_t txn_ops
     cdef int64_t limit_min
     cdef int64_t limit_max

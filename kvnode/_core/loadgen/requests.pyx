@@ -72,6 +72,7 @@ cdef class Template:
         self.latest_keys = operation.distribution == "latest"
         self.serializable = operation.serializable
         self.keys_only = operation.keys_only
+        self.physical = operation.physical
         self.txn_ops = operation.txn_ops
         self.limit_min, self.limit_max = operation.limits
         self.compact_at = keys.revision
@@ -149,7 +150,7 @@ cdef class Request:
         elif self.action == COMPACT:
             self.kind = KIND_COMPACT
             put_int_field(body, 0x08, self.revision)
-            put_int_field(body, 0x10, True)         # physical: respond when the work is done
+            put_int_field(body, 0x10, self.template.physical)
         elif self.action == GRANT:
             self.kind = KIND_LEASE_GRANT
             put_int_field(body, 0x08, GRANT_SECONDS)

@@ -311,6 +311,8 @@ cdef class SendLoop:
             if link.ready and not stream.is_open:
                 stream.open(link.calls.start(PATHS[Kind.WATCH], stream, None, link.metadata))
                 self.flush_later(link)
+            if stream.ask_progress(self.now, self.sending and self.now < self.end_ns, self.timeout):
+                self.flush_later(link)
 
     # --- sending ----------------------------------------------------------------------------------
 

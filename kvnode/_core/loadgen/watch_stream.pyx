@@ -3,6 +3,9 @@
 Each response is one sample. Its latency runs from the planned time of its oldest put. With
 verification, every watch must see each acknowledged change once and in order. Counts and checksums
 show that without a record of the changes. Caller: send_loop.
+
+A server may ignore a progress request while a watch lags. So the stream repeats it every 100 ms, as
+Kubernetes does, and its latency runs from the first attempt.
 """
 
 from libc.stdint cimport int64_t, uint64_t
@@ -10,17 +13,23 @@ from libc.stdint cimport int64_t, uint64_t
 from kvnode._core.bytes.buf cimport kv_slice, kv_slice_cmp
 from kvnode._core.bytes.protobuf_fields cimport Fields, fields_of, next_repeated
 from kvnode._core.loadgen.key_set cimport (
-    KeySet, Record, bytes_at, decode_record, int_at, whole,
+    KeySet, Record, bytes_at, decode_record, header_revision, int_at, whole,
 )
 from kvnode._core.loadgen.tally cimport Tally
 
 from kvnode.base.protobuf_wire import encode_fields
 
 INCOMPLETE = "events did not arrive"
+PROGRESS_REQUEST = b"\x1a\x00"
+
+cdef enum:
+    ALL_WATCHES = -1           # the id in the answer to a progress request
+    ASK_AGAIN_NS = 100_000_000
 
 
 cdef class Watch:
     cdef int64_t revision      # it has seen everything up to here
+    cdef int64_t notified      # the revision of the last progress notification
     cdef bint created
     cdef int64_t changes       # these two follow the fields of the KeySet
     cdef uint64_t checksum
@@ -30,44 +39,84 @@ cdef class Watch:
         self.changes = keys.changes
         self.checksum = keys.checksum
 
+    cdef void on_progress(self, int64_t revision) noexcept:
+        self.notified = revision
+        self.revision = max(self.revision, revision)
+
 
 cdef class WatchStream:
-    """`count` watches of `keys`, after `revision`. `number` names them in the tally."""
+    """A stream of `workload.Watchers`, whose watches see `keys` after `revision`.
+
+    number: names the events in the tally. The next number names the progress requests.
+    phase: the part of `progress_every` that passes before the first progress request.
+    """
 
     cdef int number
     cdef KeySet keys
     cdef Tally tally
     cdef dict watches          # by id
     cdef list canceled
-    cdef bint prev_kv
+    cdef bint prev_kv, progress_notify
+    cdef object call
+    cdef double phase
+    cdef int64_t ask_every     # 0 if it never asks for progress
+    cdef int64_t ask_at        # when the next request or repetition is due; 0 before the load
+    cdef int64_t asked_at      # 0 unless a request is unanswered
     cdef readonly bint is_open
     cdef readonly str error    # why a watch or the stream last ended
 
-    def __init__(self, number, KeySet keys not None, count, prev_kv, revision, Tally tally):
+    def __init__(self, number, KeySet keys not None, watchers, revision, Tally tally, phase):
         self.number = number
         self.keys = keys
         self.tally = tally
-        self.prev_kv = prev_kv
+        self.prev_kv = watchers.prev_kv
+        self.progress_notify = watchers.progress_notify
+        self.ask_every = int(watchers.progress_every * 1e9)
+        self.phase = phase
         self.canceled = []
-        self.watches = {id: Watch(keys, revision) for id in range(1, count + 1)}
+        self.watches = {id: Watch(keys, revision) for id in range(1, watchers.per_stream + 1)}
 
     def open(self, call):
-        """Creates the watches on a new call. Each resumes after its last event."""
+        """Creates the watches on a new call. Each resumes after its last event or notification."""
         cdef Watch watch
+        self.call = call
         self.is_open = True
         for id, watch in self.watches.items():
             create = encode_fields([
-                (1, self.keys.prefix), (2, self.keys.end),
-                (3, watch.revision + 1), (6, self.prev_kv), (7, id)])
+                (1, self.keys.prefix), (2, self.keys.end), (3, watch.revision + 1),
+                (4, self.progress_notify), (6, self.prev_kv), (7, id)])
             call.send(encode_fields([(1, create)]), False)
 
+    def ask_progress(self, int64_t now, bint running, int64_t timeout):
+        """Sends a progress request if one is due, and returns whether it did.
+
+        running: whether the load is running. Otherwise it only repeats an unanswered request.
+        """
+        if self.asked_at and now > self.asked_at + timeout:
+            self.tally.give_up(self.number + 1, now, now - self.asked_at, "timed out")
+            self.plan_next_request()
+        if not (self.ask_every and (running or self.asked_at)):
+            return False
+        self.ask_at = self.ask_at or now + <int64_t> (self.phase * self.ask_every)
+        if now < self.ask_at:
+            return False
+        self.asked_at = self.asked_at or now
+        self.ask_at = now + ASK_AGAIN_NS
+        if self.is_open:
+            self.call.send(PROGRESS_REQUEST, False)
+        return self.is_open
+
+    cdef void plan_next_request(self) noexcept:
+        self.ask_at = self.asked_at + self.ask_every
+        self.asked_at = 0
+
     def is_current(self):
-        """Returns whether all watches exist, and have reached the last acknowledged change."""
+        """Returns whether all watches exist, and no event or notification is outstanding."""
         cdef Watch watch
         for watch in self.watches.values():
             if not watch.created or watch.revision < self.keys.revision:
                 return False
-        return True
+        return not self.asked_at
 
     def on_end(self, str error, int64_t now):
         self.is_open = False
@@ -82,8 +131,16 @@ cdef class WatchStream:
             self.on_events(watch, response, now)
         elif int_at(response, 4):
             self.on_cancel(id, response, now)
-        elif watch is not None:
+        elif id == ALL_WATCHES:
+            for watch in self.watches.values():
+                watch.on_progress(header_revision(response))
+            if self.asked_at:
+                self.tally.succeed(self.number + 1, now, now - self.asked_at, 0)
+                self.plan_next_request()
+        elif watch is not None and int_at(response, 3):
             watch.created = True
+        elif watch is not None:
+            watch.on_progress(header_revision(response))
 
     cdef int on_cancel(self, id, kv_slice response, int64_t now) except -1:
         cdef kv_slice reason = bytes_at(response, 6)
@@ -116,7 +173,9 @@ cdef class WatchStream:
         cdef Record record = decode_record(bytes_at(event, 2))
         cdef Record previous = decode_record(bytes_at(event, 3))
         cdef bint deleted = int_at(event, 1)
-        if record.revision < watch.revision:
+        if record.revision <= watch.notified:
+            self.tally.wrong(self.number, "a progress notification came before its events")
+        elif record.revision < watch.revision:
             self.tally.wrong(self.number, "events are out of order")
         if self.keys.index_of(record.key) < 0 or not (deleted or self.keys.is_intact(record)):
             self.tally.wrong(self.number, "a value was never written to its key")
