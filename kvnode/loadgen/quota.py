@@ -41,7 +41,7 @@ CLAIM_SECONDS = 60
 """A load replaces its claim every few seconds."""
 RESTING_CLAIM_SECONDS = 3600
 """Between loads, a claim is small and is not replaced."""
-CLAIM_ATTEMPTS = 10
+CLAIM_ATTEMPTS = 20
 UNSEEN_RUNS = 50
 """A user who may not list leases leaves room for this many other runs."""
 
@@ -85,7 +85,7 @@ class Quota:
             client.close()
 
     def begin(self, kept: int, least: int = 0) -> int:
-        """Returns how much a load may write. It waits a few seconds if others claim its share.
+        """Returns how much a load may write. It waits up to 20 s if others claim its share.
 
         least: the load is useless with less.
         """
@@ -93,7 +93,7 @@ class Quota:
             allowed, enough = self._share(kept, 0, least)
             if enough:
                 return allowed
-            self._claim(kept, RESTING_CLAIM_SECONDS)
+            self._claim(kept + 1)           # the others count this run, and shrink their shares
             time.sleep(random.random())     # so that runs that began together take turns
         return self._share(kept, 0, least)[0]
 

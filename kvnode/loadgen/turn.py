@@ -166,8 +166,10 @@ class Load:
         loop = self._loop
         answered = loop.answered_bytes
         held = max(loop.written_bytes_max, loop.written_bytes) - answered
-        self._allow(answered, self._quota.renew(
-            delete_bytes(self._sets), held, self._needed_bytes - answered))
+        room = self._quota.renew(delete_bytes(self._sets), held, self._needed_bytes - answered)
+        self._allow(answered, room)
+        if 0 < room < held * 3 // 4:
+            self._quota_due_at = 0.0    # only the next renewal gives the difference to other runs
 
     def _allow(self, answered: int, room: int) -> None:
         self._loop.written_bytes_max = min(

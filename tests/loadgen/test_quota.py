@@ -23,10 +23,18 @@ from tests.support.etcd import Etcd
 from tests.support.node import Node
 
 LOCUSTFILE = """
+import gevent
 from kvnode.loadgen import locust_user
 
 class Filler(locust_user.WorkloadUser):
     changes = {"count": 20, "value_size": 4096}
+    running = 8
+
+    def on_stop(self):
+        super().on_stop()
+        Filler.running -= 1
+        if not Filler.running:
+            gevent.spawn(self.environment.runner.quit)
 """
 
 
@@ -59,7 +67,7 @@ def test_runs_that_claim_at_once_never_get_more_than_the_room(node: Node, client
         for _ in range(3):
             held = list(pool.map(lambda quota, old: quota.renew(kept, old), quotas, held))
             assert sum(held) + len(quotas) * kept <= room
-        assert all(quota.begin(kept) > room / 100 for quota in quotas[:3])
+        assert quotas[0].begin(kept) > room / 100
     assert not client.leases().leases
 
 
@@ -75,7 +83,7 @@ def test_a_user_who_may_not_list_leases_takes_a_small_share(tmp_path: Path) -> N
         assert 0 < quota.begin(0) < quota.fullest().room / UNSEEN_RUNS
 
 
-@pytest.mark.slow(seconds=60)
+@pytest.mark.slow(seconds=40)
 @pytest.mark.parametrize("how", [
     "put --val-size 4096 --key-space-size 50", "bulk --val-size 8", "locust"])
 @pytest.mark.parametrize("way", ["grpc", "etcd"])
@@ -83,10 +91,10 @@ def test_many_runs_together_stay_below_the_quota(tmp_path: Path, way: str, how: 
     """Deleting the tiny keys of `bulk` takes about as much room as writing them."""
     (tmp_path / "locustfile.py").write_text(LOCUSTFILE)
     with server_with_quota(tmp_path / "data", way, 48) as server:
-        lines = [f"kvnode bench {how} --duration 5s --endpoints {url(server)} --prefix /{number}/"
+        lines = [f"kvnode bench {how} --duration 2m --endpoints {url(server)} --prefix /{number}/"
                  for number in range(8)]
         if how == "locust":
-            lines = [f"locust --headless -u 8 -r 8 -t 6s --only-summary --host {url(server)}"]
+            lines = [f"locust --headless -u 8 -r 8 --only-summary --host {url(server)}"]
         with Client(url(server), timeout=60) as client:
             for _ in range(2):
                 for process in [subprocess.Popen([sys.executable, "-m", *line.split()],

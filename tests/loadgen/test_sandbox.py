@@ -122,11 +122,11 @@ def test_a_second_without_a_server_shows_in_the_percentiles(node: Node, way: str
 
 
 class Freeze(Observer):
-    """Freezes the gateway for three seconds, once `requests` have succeeded."""
+    """Freezes the gateway for four seconds, once `requests` have succeeded."""
 
     def __init__(self, node: Node, requests: int) -> None:
         self._signal, self._requests = node.signal_processes, requests
-        self.thaw = threading.Timer(3, self._signal, (signal.SIGCONT, "gateway"))
+        self.thaw = threading.Timer(4, self._signal, (signal.SIGCONT, "gateway"))
 
     def on_samples(self, recorder: Recorder, *_: object) -> None:
         if recorder.count >= self._requests and self.thaw.ident is None:
@@ -140,7 +140,7 @@ def test_a_freeze_at_the_end_shows_in_the_percentiles_and_charts(node: Node, cli
     """With one client, most of the delayed requests are never sent."""
     workload = read_workload(
         "range", preload=False, rate=50, clients=clients, warm_up=0, duration=4)
-    turn = load(url(node), workload, Freeze(node, 125))
+    turn = load(url(node), workload, Freeze(node, 90))
     figures = turn.operations[ALL]
     assert figures.count + figures.failed == 200 and bool(figures.failed) == (clients == 1)
     assert figures.latency(90) > 1
