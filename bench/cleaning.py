@@ -18,7 +18,7 @@ from tempfile import TemporaryDirectory
 from typing import Any, NamedTuple
 
 from bench.rows import Options
-from bench.servers import START_SECONDS, Side, running
+from bench.servers import START_SECONDS, Side, running, urls_of
 from kvnode import AsyncClient, Client, put
 from kvnode.base.limits import MIB, SEGMENT_BYTES_DEFAULT
 from kvnode.client.messages import txn_request
@@ -156,7 +156,7 @@ def restarts(options: Options) -> Iterator[Figure]:
     keys = {"large": {"count": 1000, "value_size": 4096}}
     with running(options, "kvnode", 3) as side:
         restarted, other = side.cluster.followers()
-        side.sandbox.target.urls[:] = [f"http://{side.cluster.leader().address}"]
+        side.target.urls = urls_of([side.cluster.leader()])
         for count in range(1, RESTARTS + 1):
             _load(side, TXNS, keys=keys, clients=4, total=ceil(RESTART_BYTES / 4096 / 100))
             side.cluster.settle()
