@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
+import errno
 import os
 import select
 import signal
 import subprocess
 import sys
+from contextlib import closing
 from pathlib import Path
+from unittest import mock
 
 import pytest
 
@@ -187,6 +190,23 @@ def test_receiving_resumes_from_the_synced_offset(
     third = IncomingFolder(tmp_path, CLUSTER, file.name)
     third.open()
     assert third.complete and third.received == file.name.size
+
+
+def test_a_failed_background_sync_ends_the_transfer(
+    tmp_path: Path, snapshot: tuple[OutgoingFile, Content]
+) -> None:
+    """Linux reports the error only once, so the next sync succeeds without the lost bytes."""
+    file, _ = snapshot
+    with closing(IncomingFolder(tmp_path, CLUSTER, file.name)) as folder:
+        folder.open()
+        receive(folder, file, CHUNK)
+        folder.start_sync().result()
+        with mock.patch("os.fdatasync", side_effect=OSError(errno.EIO, "Input/output error")):
+            assert folder.start_sync().exception()
+        with pytest.raises(OSError, match="Input/output error"):
+            receive(folder, file)
+            folder.finish()
+    assert not has_snapshot(tmp_path, *file.name[:2])
 
 
 def test_different_file_restarts_the_transfer(

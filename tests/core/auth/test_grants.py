@@ -4,8 +4,13 @@ from __future__ import annotations
 
 import random
 
+import pytest
+
 from kvnode._core.auth.grants import permits
+from kvnode.base.codes import Code
 from tests.oracle import grants
+from tests.oracle.requests import Compare, Delete, Range, Txn
+from tests.support.permissions import AL, machine_with_al, send
 
 KEYS = [b"a", b"aa", b"ab", b"b", b"ba", b"bb", b"c", b"ca", b"d"]
 
@@ -30,3 +35,15 @@ def test_permits_matches_the_reference() -> None:
         assert permits(permissions, *requested, write) == expected, (permissions, requested, write)
         seen.add((expected, bool(requested[1])))
     assert len(seen) == 4
+
+
+@pytest.mark.parametrize(("end", "code"), [
+    (b"b", Code.OK), (b"c", Code.PERMISSION_DENIED), (b"\0", Code.PERMISSION_DENIED)])
+def test_each_range_in_a_txn_needs_permission_up_to_its_end(end: bytes, code: Code) -> None:
+    """Even a comparison reveals something about every key in its range."""
+    machine = machine_with_al("READWRITE")
+    txns = [Txn((Compare(b"a", target=0, result=0, end=end),))]
+    for op in (Range(b"a", end), Delete(b"a", end), txns[0]):
+        txns += [Txn(success=(op,)), Txn(failure=(op,))]
+    for txn in txns:
+        assert send(machine, txn, user=AL) == code, txn

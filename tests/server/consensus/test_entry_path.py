@@ -9,6 +9,7 @@ from __future__ import annotations
 import os
 import re
 import select
+import struct
 import sys
 import time
 from collections.abc import Callable, Iterator
@@ -27,6 +28,7 @@ from kvnode._core.shared.counters import (
     APPLIER_LIVENESS,
     COMMIT,
     CONSENSUS_LIVENESS,
+    LEASES,
     SOLE,
     SharedCounters,
 )
@@ -35,7 +37,16 @@ from kvnode.base.codes import Kind
 from kvnode.base.config import Config
 from kvnode.base.ids import Term
 from kvnode.base.system_calls import memfd_create
-from kvnode.net.frames import Applied, Frame, Hello, Role
+from kvnode.net.frames import (
+    Applied,
+    Frame,
+    Hello,
+    LeaseAnswer,
+    LeaseChanges,
+    LeaseQuery,
+    ReadBarrier,
+    Role,
+)
 from kvnode.net.peer_frames import incarnation_of
 from kvnode.net.process_sockets import Dealer, Router
 from kvnode.server.applier.pending import Pending
@@ -88,6 +99,8 @@ class Member:
         self.pending = Pending()
         self.applied = 0
         self.tags: list[int] = []
+        self.lags = False       # the applier leaves committed entries waiting
+        self.responses: dict[int, bytes] = {}   # the last other frame of each kind
         self.thread.start()
 
     def call(self, work: Callable[[], object]) -> None:
@@ -131,7 +144,9 @@ class Member:
         for message in self.applier.receive():
             if message.kind == Frame.FEED:
                 self.pending.feed(message.payload, self.applied)
-        if self.pending.due:
+            else:
+                self.responses[message.kind] = bytes(message.payload)
+        if self.pending.due and not self.lags:
             # The shared counter is updated before the commit index is sent.
             assert self.counters.get(COMMIT) & ~SOLE >= self.pending.commit_index
             entries, _ = self.pending.take(1 << 30)
@@ -182,6 +197,16 @@ class Members:
                 member.call(partial(member.check_links, connected))
                 self.poll.poll(0.01)
                 assert member.thread.is_alive()
+
+    def elect(self, member: Member) -> None:
+        """Makes `member` the leader without waiting for an election timeout."""
+        self.connect()
+        node = member.consensus.node
+        while not member.leads():
+            started = Event()
+            member.call(lambda: (node.campaign(), started.set()))  # noqa: B023
+            self.until(
+                lambda: started.is_set() and node.role in (RaftRole.LEADER, RaftRole.FOLLOWER))  # noqa: B023
 
     def leader(self) -> Member:
         self.until(lambda: any(member.leads() for member in self.all))
@@ -257,13 +282,7 @@ def test_a_leader_sleeps_after_a_commit(members: Members) -> None:
 def test_a_late_member_learns_of_a_commit_before_the_next_heartbeat(members: Members) -> None:
     """The late member acknowledges the entry after the others have learned of its commit."""
     first, second, late = members.all
-    members.connect()
-    node = first.consensus.node
-    while not first.leads():
-        started = Event()
-        first.call(lambda: (node.campaign(), started.set()))  # noqa: B023
-        members.until(
-            lambda: started.is_set() and node.role in (RaftRole.LEADER, RaftRole.FOLLOWER))  # noqa: B023
+    members.elect(first)
     for tag in range(0, 10, 2):
         first.propose(tag)
         members.until(lambda: all(len(m.tags) == tag + 1 for m in members.all))  # noqa: B023
@@ -290,6 +309,31 @@ def test_a_deposed_leader_does_not_forward_its_revocations(members: Members) -> 
 
     leader.call(depose)
     assert forwarded.get(timeout=SECONDS_MAX) == []
+
+
+@pytest.mark.parametrize("members", [60_000], indirect=True)
+def test_a_keep_alive_waits_for_a_grant_that_only_a_follower_has_applied(members: Members) -> None:
+    """Otherwise the leader would report that the new lease doesn't exist."""
+    leader, follower, _ = members.all
+    members.elect(leader)
+    send = partial(leader.applier.send, leader.to_consensus)
+    leader.propose(1)
+    members.until(lambda: all(member.tags == [1] for member in members.all))
+    send(Frame.LEASES, LeaseChanges(leader.applied, 0, b"").encode())
+    leader.lags = True
+    follower.propose(2)     # stands for the grant
+    members.until(lambda: follower.tags == [1, 2])
+    lease, ttl, granted = 7, 60, 1
+    send(Frame.KEEP_ALIVE, LeaseQuery(1, struct.pack("<q", lease)).encode())
+    for number in (1, 2):   # the second barrier's quorum round follows that of the keep-alive
+        send(Frame.READ_BARRIER, ReadBarrier(number).encode())
+        members.until(lambda: leader.responses.pop(Frame.BARRIER_OK, None) is not None)
+    row = struct.pack("<QQqqQ", follower.applied, lease, ttl, 0, granted)
+    send(Frame.LEASES, LeaseChanges(follower.applied, 0, row).encode())
+    leader.counters.set(LEASES, follower.applied)
+    leader.lags = False
+    members.until(lambda: Frame.KEPT in leader.responses)
+    assert LeaseAnswer.decode(leader.responses[Frame.KEPT]).values == struct.pack("<q", ttl)
 
 
 @pytest.mark.parametrize("members", [60_000], indirect=True)

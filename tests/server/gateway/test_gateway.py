@@ -1,4 +1,4 @@
-"""Which requests the gateway of a quarantined member or a learner serves or refuses."""
+"""Which requests a gateway serves or refuses, for example in quarantine or on a learner."""
 
 from __future__ import annotations
 
@@ -10,19 +10,21 @@ import pytest
 
 from kvnode._core.shared.counters import QUARANTINE, READING
 from kvnode.base.clock import monotonic_us
-from kvnode.base.codes import STATUS, Code, Grpc, Kind
+from kvnode.base.codes import STATUS, USER_NODE, Code, Grpc, Kind
 from kvnode.client.messages import put_batch
 from kvnode.proto import kvnodepb_pb2 as kvnodepb
 from kvnode.proto import rpc_pb2 as rpcpb
 from kvnode.server.gateway.gateway import Gateway
 from tests.ext.memory_store import MemStore
+from tests.oracle.requests import Group, UserChange
 from tests.support.binding import HELLO, HELLO_OK, MALFORMED, PING, PONG, Binding, put
 from tests.support.corruption import REFUSAL
 from tests.support.gateway import Applier, Call, applier, gateway, quarantine, store
+from tests.support.state_machine import encode_entry
 
 __all__ = ["applier", "gateway", "store"]   # fixtures
 
-RANGE = "/etcdserverpb.KV/Range"
+RANGE, STATUS_PATH = "/etcdserverpb.KV/Range", "/etcdserverpb.Maintenance/Status"
 WATCH, ALIVE = "/etcdserverpb.Watch/Watch", "/etcdserverpb.Lease/LeaseKeepAlive"
 
 
@@ -88,7 +90,7 @@ def test_ports_open_during_quarantine_and_accept_writes_after_it(
     assert served == [False]
     put = rpcpb.PutRequest(key=b"k").SerializeToString()
 
-    status = Call(gateway, "/etcdserverpb.Maintenance/Status", b"")
+    status = Call(gateway, STATUS_PATH, b"")
     refused = Call(gateway, "/etcdserverpb.KV/Put", put)
     codes: list[int] = []
     gateway.member.propose(Kind.ALARM, b"", lambda code, _: codes.append(code), 0)
@@ -121,6 +123,25 @@ def test_a_learner_serves_only_internal_reads(gateway: Gateway) -> None:
     assert codes == [Code.OK]
     status, text = STATUS[Code.NOT_FOR_LEARNER]
     assert client.ended == (status, text)
+
+
+def test_a_request_is_checked_against_users_that_changed_in_this_turn(
+    gateway: Gateway, applier: Applier
+) -> None:
+    """Another gateway may acknowledge the change while this one holds an earlier snapshot."""
+    changes = [
+        (Kind.USER_ADD, rpcpb.AuthUserAddRequest(name="root")),
+        (Kind.USER_GRANT_ROLE, rpcpb.AuthUserGrantRoleRequest(user="root", role="root")),
+        (Kind.AUTH_ENABLE, rpcpb.AuthEnableRequest()),
+    ]
+    before = Call(gateway, STATUS_PATH, b"")
+    for kind, change in changes:
+        group = Group([UserChange(kind, change.SerializeToString())], user=USER_NODE)
+        applier.machine.apply(encode_entry(applier.machine.applied_index + 1, 1, [group]))
+    after = Call(gateway, STATUS_PATH, b"")
+    gateway.pump()
+    gateway.pump()
+    assert (before.ended, after.ended) == ((0, ""), STATUS[Code.USER_EMPTY])
 
 
 @pytest.mark.usefixtures("applier")
