@@ -245,6 +245,32 @@ def test_a_retry_refused_before_deduplication_leaves_the_outcome_unknown(
     assert writes(store) == 2
 
 
+def test_a_refused_retry_does_not_clear_the_doubt_about_an_earlier_attempt(
+    member: Member, client: Client, store: Client
+) -> None:
+    """Without that doubt, the client would execute the write again in a new session."""
+    def lose_and_refuse_the_retries(message: Message) -> None:
+        member.refusals = [Code.NO_LEADER, Code.OUTCOME_UNKNOWN]
+        drop_and_cut(message)
+
+    member.losses = [lose_and_refuse_the_retries]
+    with pytest.raises(UncertainError):
+        client.put("k", "1")
+    assert writes(store) == 1 and not member.refusals
+
+
+def test_a_write_that_is_given_up_between_two_attempts_stays_in_doubt(
+    member: Member, client: Client, store: Client
+) -> None:
+    client.put("k", "1")
+    hellos = len(member.hellos())
+    member.losses, member.hello_error = [drop_and_cut], (Code.STOPPED, b"stopping")
+    pending = start(client, *puts(1)[0])
+    wait_until("the next connection", lambda: len(member.hellos()) > hellos)
+    client.close()
+    assert outcome_of(pending) is Outcome.UNKNOWN and writes(store) == 2
+
+
 def test_the_applied_code_is_reported(member: Member, client: Client) -> None:
     member.refusals = [Code.APPLIED]       # with a body that is not a response
     pending = start(client, *puts(1)[0])
