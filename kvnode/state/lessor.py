@@ -40,7 +40,7 @@ from kvnode.state.debt import Debt
 
 CHECKPOINT_SECONDS = 300       # etcd's interval: longer leases are checkpointed this often
 REVOKES_FIRST = 100            # in a batch, until it is known how many keys the due leases have
-BATCH_DELETES = 4000           # leases and their keys that a batch aims for: about 20 ms to apply
+BATCH_DELETES = 2000           # leases and their keys that a batch aims for: 14 ms to apply
 BATCH_US_MAX = 1_000_000       # the longest wait for a batch, which the CORRUPT alarm may refuse
 CHECKPOINTS_MAX = 1000         # in one proposal, as etcd
 STALL_US = 500_000             # a longer gap between ticks is a pause

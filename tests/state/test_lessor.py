@@ -210,7 +210,7 @@ def next_batch(world: World, keys: int = 0) -> int:
     return len(work.ids)
 
 
-@pytest.mark.parametrize(("leases", "keys", "batches"), [(30_000, 1, 19), (500, 399, 41)])
+@pytest.mark.parametrize(("leases", "keys", "batches"), [(30_000, 1, 33), (500, 399, 81)])
 def test_batches_follow_each_other_and_delete_a_bounded_number_of_keys(
     leases: int, keys: int, batches: int
 ) -> None:

@@ -161,6 +161,7 @@ def test_a_copy_that_has_nearly_caught_up_ends_at_once(busy: Busy) -> None:
     done = busy.start_copy()
     busy.write([Put(b"a")])
     busy.finish_copy()
+    busy.turns = 0      # two writes get ahead of the first chunk
     for _ in range(3):
         busy.write([Put(b"a")])
     assert done.called
