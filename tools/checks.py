@@ -37,14 +37,14 @@ OUTSIDE_ALLOWED: dict[str, set[str]] = {
 }
 # The folders of _core. Each imports only from the rows after its own, and from base.
 CORE_ORDER = (
-    ("gateway", "consensus", "loadgen"),
+    ("gateway", "loadgen"),
     ("watch", "client"),
     ("http2",),
     ("admission", "state"),
     ("auth", "etcd_files"),
     ("lease",),
     ("mvcc",),
-    ("storage", "log", "raft", "net", "codec"),
+    ("storage", "log", "net", "codec"),
     ("bytes",),
     ("shared",),
 )
@@ -140,6 +140,18 @@ def check_core() -> list[str]:
     return out
 
 
+def check_cython_layers() -> list[str]:
+    """Checks that Cython outside _core imports only from its own folder, _core and base."""
+    out = []
+    for path in sources():
+        place = path.relative_to(ROOT)
+        if place.parts[0] == "kvnode" and place.parts[1] != "_core" and path.suffix == ".pyx":
+            allowed = tuple(f"kvnode.{package}." for package in ("base", "_core", place.parts[1]))
+            out += [f"{place}: must not import {name}" for name in imported_names(path)
+                    if name.startswith("kvnode.") and not name.startswith(allowed)]
+    return out
+
+
 def check_lock() -> list[str]:
     """Checks that uv.lock matches pyproject.toml, and that no mirror's address got into it."""
     lock = (ROOT / "uv.lock").read_text()
@@ -172,7 +184,7 @@ def check_cycles() -> list[str]:
 def check_helpers() -> list[str]:
     """Checks that a process object passes its components only what they use, never itself."""
     out = []
-    for role in ("gateway", "consensus", "applier"):
+    for role in ("gateway", "applier"):
         path = ROOT / "kvnode" / "server" / role / f"{role}.py"
         for number, line in enumerate(path.read_text().splitlines(), 1):
             if re.search(r"\w\(self[,)]", line) and not line.lstrip().startswith("def "):
@@ -225,6 +237,7 @@ CHECKS: dict[str, Callable[[], list[str]]] = {
     "cython-lint": check_cython,
     "layers": check_layers,
     "core": check_core,
+    "cython-layers": check_cython_layers,
     "lock": check_lock,
     "cycles": check_cycles,
     "helpers": check_helpers,

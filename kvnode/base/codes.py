@@ -284,8 +284,8 @@ MAYBE = frozenset({
 })
 """After these, a write without a session may or may not have been executed."""
 
-FEED_FRAME = 5
-"""`Frame.FEED` of net/frames, which compiled code sends."""
+CHANGE_REPLACES = 1
+"""The flag `replace` in byte 1 of a change (raft/configuration). The state machine reads it too."""
 
 USER_NOBODY = 0
 """The client did not log in."""

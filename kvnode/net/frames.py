@@ -52,7 +52,7 @@ from enum import IntEnum, unique
 from itertools import chain
 from typing import NamedTuple
 
-from kvnode.base.codes import FEED_FRAME, Code
+from kvnode.base.codes import Code
 from kvnode.base.errors import DecodeError
 from kvnode.net.members import Member, MemberOp, decode_members
 from kvnode.net.payload import Payload
@@ -66,7 +66,7 @@ class Frame(IntEnum):
     PROPOSE = 2
     READ_BARRIER = 3
     BARRIER_OK = 4
-    FEED = FEED_FRAME
+    FEED = 5
     RESULTS = 7
     HEAD = 8
     APPLIED = 9

@@ -1,11 +1,11 @@
 """Frames between the members of a cluster, on the peer port.
 
 net/peer_sockets transports these frames, and server/consensus writes and reads their payloads.
-_core/net/peer_header has the header that precedes each payload.
+net/peer_header has the header that precedes each payload.
 
 Payloads:
 
-    MESSAGE          a Raft message (_core/raft/codec)
+    MESSAGE          a Raft message (raft/codec)
     REFUSED          text that explains why a header was refused
     CLUSTER_REQUEST  empty
     CLUSTER          the member table (net/members)

@@ -38,8 +38,7 @@ from collections.abc import Callable, Mapping, Sequence
 
 import zmq
 
-from kvnode._core.net.peer_header import Header, Incoming, decode_header, split_reply
-from kvnode._core.net.peer_links import PeerLinks
+from kvnode._core.net.socket_set import SocketSet
 from kvnode._core.net.zmq_io import SocketIO
 from kvnode._core.shared import meters, metrics
 from kvnode.base.clock import monotonic_us
@@ -48,6 +47,7 @@ from kvnode.base.limits import ENTRY_BYTES_MAX, KIB, MEMBERS_MAX, MIB
 from kvnode.net.members import Member, decode_members, encode_members
 from kvnode.net.peer_endpoints import PeerEndpoints, host_to_look_up, with_host
 from kvnode.net.peer_frames import PeerFrame, Ping
+from kvnode.net.peer_header import Header, Incoming, decode_header, split_reply
 from kvnode.net.resolver import Resolver, addresses_of
 from kvnode.net.router import binding
 from kvnode.net.senders import Refusal, Senders
@@ -198,6 +198,14 @@ def _connect(
     return usable
 
 
+def _join(parts: list[bytes]) -> list[bytes]:
+    """Returns the header and payload of a frame in many parts. Malformed ones stay as they are."""
+    sizes = [len(part) for part in parts[1:]]
+    if set(sizes[1:]) != {PART_BYTES} or sum(sizes) > MESSAGE_BYTES_MAX:
+        return parts
+    return [parts[0], b"".join(parts[1:])]
+
+
 def _set_common(sock: zmq.Socket[bytes]) -> None:
     sock.setsockopt(zmq.LINGER, 0)
     sock.setsockopt(zmq.RCVHWM, QUEUE_FRAMES)
@@ -209,7 +217,7 @@ def _set_common(sock: zmq.Socket[bytes]) -> None:
     sock.setsockopt(zmq.IPV6, 1)
 
 
-class PeerSockets(PeerLinks):
+class PeerSockets(SocketSet):
     """One member's peer port. With `cluster` 0, it accepts frames from any cluster."""
 
     def __init__(
@@ -244,7 +252,12 @@ class PeerSockets(PeerLinks):
                         "--listen-peer-urls"
                     ) from None
         self._library = functions()
-        super().__init__(SocketIO(self._library, self._router))
+        super().__init__()
+        self.router = SocketIO(self._library, self._router)
+        self.add(self.router)
+        self._headers: dict[tuple[int, int], bytes] = {}    # outgoing ones, by (member, kind)
+        self.accepted: dict[bytes, Header] = {}             # incoming ones, by their bytes
+        self.dropped = 0
         self.gone: set[int] = set()
         self._resolver = Resolver(addresses_of, self._wake)
         self._answered, self._answering = socket.socketpair()    # a byte for each finished lookup
@@ -260,15 +273,20 @@ class PeerSockets(PeerLinks):
         wanted = {m: tuple(u) for m, u in {**urls, **self._newcomers}.items()
                   if m != self.member and u}
         for member in [m for m, s in self._peers.items() if wanted.get(m) != s.urls]:
-            self.remove_peer(member)
-            self._peers.pop(member).close()
+            peer = self._peers.pop(member)
+            self.remove(peer.urgent)
+            self.remove(peer.bulk)
+            self.poll.unregister(peer.monitor.socket.FD)
+            peer.close()
         meters.set_peers(wanted)
         for member, peer_urls in wanted.items():
             if member not in self._peers:
                 peer = _Peer(self._context, member, peer_urls, self._endpoints,
                                     self._library)
                 self._peers[member] = peer
-                self.add_peer(member, peer.urgent, peer.bulk, peer.monitor)
+                self.add(peer.urgent)
+                self.add(peer.bulk)
+                self.poll.register(peer.monitor.socket.FD, select.EPOLLIN)
                 self._start_lookups(peer)
         self._endpoints.keep(url for urls in wanted.values() for url in urls)
 
@@ -277,13 +295,16 @@ class PeerSockets(PeerLinks):
             self._resolver.start(host)
 
     def _wake(self) -> None:
-        """Makes the owner's thread call `on_wake`. Any thread may call this."""
+        """Makes the owner's thread call `_on_lookup`. Any thread may call this."""
         with contextlib.suppress(OSError):      # this object has been closed
             self._answering.send(b"!", socket.MSG_DONTWAIT)
 
-    def on_wake(self) -> None:
-        """Called by `receive` after a lookup. Dials the members that are not connected."""
-        self._answered.recv(4096)
+    def _on_lookup(self) -> None:
+        """Dials the members that are not connected, if a lookup has finished."""
+        try:
+            self._answered.recv(4096, socket.MSG_DONTWAIT)
+        except BlockingIOError:
+            return
         for peer in self._peers.values():
             for url, host in () if peer.reached else peer.named.items():
                 answer = self._resolver.last(host)
@@ -296,7 +317,7 @@ class PeerSockets(PeerLinks):
         """Sets the ids of removed members, each member's last known incarnation, and the format
         that all members can read."""
         self.accepted.clear()
-        self.headers.clear()
+        self._headers.clear()
         self._format = format
         self._senders.removed = removed
         self._senders.starts = starts
@@ -309,14 +330,20 @@ class PeerSockets(PeerLinks):
 
     # --- sending --------------------------------------------------------------------------------
 
-    def send_large(self, member: int, io: SocketIO, header: bytes, payload: bytes) -> bool:
-        """Called by `send` for a payload of at least PART_BYTES."""
-        return self._peers[member].send_large(io, header, payload)
-
-    def header_of(self, member: int, kind: int) -> bytes:
-        """Returns the encoded header for frames of this kind to a member."""
-        header = Header(kind, self.cluster, self.member, member, self.incarnation)
-        return header.encode(self._format)
+    def send(self, member: int, kind: int, payload: bytes, urgent: bool = False) -> bool:
+        """Queues a frame. Returns False if the peer is unknown, disconnected or its queue full."""
+        if (peer := self._peers.get(member)) is None:
+            return False
+        if (header := self._headers.get((member, kind))) is None:
+            fields = Header(kind, self.cluster, self.member, member, self.incarnation)
+            header = self._headers[member, kind] = fields.encode(self._format)
+        io = peer.urgent if urgent else peer.bulk
+        if len(payload) < PART_BYTES:
+            queued = io.send(header, payload)
+        else:
+            queued = peer.send_large(io, header, payload)
+        self.dropped += not queued
+        return queued
 
     def reply(self, to: Incoming, kind: int, payload: bytes) -> None:
         """Responds on the connection that a frame arrived on, if that is still open."""
@@ -381,9 +408,28 @@ class PeerSockets(PeerLinks):
 
     # --- receiving ------------------------------------------------------------------------------
 
-    def on_monitor(self, member: int) -> None:
-        """Called by `receive` when a connection to a member may have opened or closed."""
-        peer = self._peers[member]
+    def receive(self) -> list[Incoming]:
+        """Returns the frames that have arrived and were accepted. Blocking: never."""
+        frames = []
+        for io, message in self.read():
+            route, *parts = message if io is self.router else (b"", *split_reply(message[0]))
+            if len(parts) > 2:
+                parts = _join(parts)
+            header = self.accepted.get(parts[0]) if len(parts) == 2 else None
+            if header is None and (header := self._check(route, parts)) is None:
+                continue
+            frames.append(Incoming(header.sender, header.kind, parts[1], route))
+            if (peer := self._peers.get(header.sender)) is not None:
+                metrics.PEER_RECEIVED_BYTES.add(len(parts[0]) + len(parts[1]), peer.series)
+        if self.woken:
+            self.woken = False
+            self._on_lookup()
+            for member, peer in self._peers.items():
+                self._on_monitor(member, peer)
+        return frames
+
+    def _on_monitor(self, member: int, peer: _Peer) -> None:
+        """Notices if a connection to a member has opened or closed."""
         was_reached = peer.reached
         if peer.gone():
             self.gone.add(member)
@@ -395,15 +441,8 @@ class PeerSockets(PeerLinks):
             log.warning("lost TCP streaming connection with remote peer",
                         extra={"fields": {"remote-peer-id": f"{member:x}"}})
 
-    def join(self, parts: list[bytes]) -> list[bytes]:
-        """Called by `receive` for more than two parts. Malformed ones stay as they are."""
-        sizes = [len(part) for part in parts[1:]]
-        if set(sizes[1:]) != {PART_BYTES} or sum(sizes) > MESSAGE_BYTES_MAX:
-            return parts
-        return [parts[0], b"".join(parts[1:])]
-
-    def check(self, route: bytes, parts: list[bytes]) -> Header | None:
-        """Called by `receive` for a header that is not cached. Returns None to drop the frame."""
+    def _check(self, route: bytes, parts: list[bytes]) -> Header | None:
+        """Checks a header that is not cached. Returns None to drop the frame."""
         if len(parts) != 2:
             self._refuse(route, Refusal(0, "a frame must have a header and a payload"))
             return None

@@ -79,12 +79,40 @@ def _watch(pid: int) -> int | None:
     return pidfd
 
 
+def _enlarge_send_buffer(fd: int) -> None:
+    """Enlarges the kernel's buffer for a connection, because ZMQ_SNDBUF applies only to TCP.
+    With the default of 208 KiB, the two I/O threads take many turns for a large frame."""
+    with suppress(OSError), socket.fromfd(fd, socket.AF_UNIX, socket.SOCK_STREAM) as sock:
+        sock.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, SEND_BUFFER_BYTES)
+        # This exceeds the system's limit, but it needs privileges.
+        sock.setsockopt(socket.SOL_SOCKET, _SO_SNDBUFFORCE, SEND_BUFFER_BYTES)
+
+
 class _Links(ProcessLinks):
     """Reports a peer as GONE when its pidfd becomes readable."""
 
     def __init__(self, io: SocketIO, routed: bool) -> None:
         super().__init__(io, routed)
         self.processes: dict[Peer, tuple[int, int]] = {}     # (pid, pidfd)
+
+    def send(self, peer: Peer, kind: int, *parts: bytes | memoryview) -> None:
+        """Queues one frame. It is dropped if the peer is lost, which `receive` reports."""
+        if not self.write(peer, kind, parts):
+            self.lose(peer)
+
+    def receive(self) -> list[Message]:
+        """Returns the frames that have arrived, and GONE for each lost peer. Blocking: never."""
+        while (first := self.read()) is not None:
+            route, frame, fd = first
+            if route in self.peers:
+                _enlarge_send_buffer(fd)
+            else:
+                self.on_stranger(route, frame)
+        if not self.inbox:
+            # This saves a system call per frame. After a death, the descriptor stays readable.
+            self.check_peers()
+        messages, self.inbox = self.inbox, []
+        return messages
 
     def add(self, route: bytes, pid: int, pidfd: int) -> Peer:
         """Starts a link. It takes over the pidfd."""
@@ -109,14 +137,6 @@ class _Links(ProcessLinks):
 
     def on_stranger(self, route: bytes, frame: bytes) -> None:
         """Handles a frame from a connection that has no link."""
-
-    def on_first_frame(self, fd: int) -> None:
-        """Enlarges the kernel's buffer for a connection, because ZMQ_SNDBUF applies only to TCP.
-        With the default of 208 KiB, the two I/O threads take many turns for a large frame."""
-        with suppress(OSError), socket.fromfd(fd, socket.AF_UNIX, socket.SOCK_STREAM) as sock:
-            sock.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, SEND_BUFFER_BYTES)
-            # This exceeds the system's limit, but it needs privileges.
-            sock.setsockopt(socket.SOL_SOCKET, _SO_SNDBUFFORCE, SEND_BUFFER_BYTES)
 
     def close(self) -> None:
         """Closes the socket, and discards the frames that are still queued."""

@@ -10,10 +10,10 @@ from __future__ import annotations
 from collections.abc import Collection, Mapping
 from typing import NamedTuple
 
-from kvnode._core.net.peer_header import Header, decode_header, sender_of
 from kvnode._core.shared import metrics
 from kvnode.base.errors import DecodeError
 from kvnode.net.peer_frames import PeerFrame, is_older_copy, starts_of
+from kvnode.net.peer_header import Header, decode_header, sender_of
 
 ALLOWED_AFTER_REMOVAL = (PeerFrame.REMOVED, PeerFrame.OLD_COPY, PeerFrame.MEMBER_RESPONSE)
 """A leader that has removed itself must still respond to that request."""

@@ -2,9 +2,9 @@
 
 `node.Node` accepts messages, ticks and proposals, and returns one `Ready` at a time.
 
-Reading order: start in _core/raft with the values (types, configuration, config), and the compiled
-path of every entry (log, progress, replication, codec). Then read this package: quorum, state,
-election, heartbeats, membership, reads, node.
+Reading order: the values (types, configuration, config), the parts of the state (log, progress,
+open_reads, state), the rules (quorum, replication, election, heartbeats, membership, reads), and
+the interface (ready, node). Only `codec` is compiled.
 
 The caller's contract
 ---------------------

@@ -14,12 +14,12 @@ its log raises its commit index.
 
 from collections.abc import Collection, Sequence
 
-from kvnode._core.raft import types
-from kvnode._core.raft.progress import REPLICATE, SNAPSHOT
-from kvnode._core.raft.types import NO_MEMBER, Message, Role
 from kvnode.base.ids import MemberID, Term
+from kvnode.raft import replication, types
+from kvnode.raft.progress import REPLICATE, SNAPSHOT
 from kvnode.raft.quorum import VoteResult, majority_value, tally
 from kvnode.raft.state import Raft
+from kvnode.raft.types import CANDIDATE, FOLLOWER, LEADER, NO_MEMBER, PRE_CANDIDATE, Message
 
 STAGGER_TICKS = 2       # between the early campaigns of two voters
 RECONNECT_TICKS = 6     # a leader tries to reconnect within half a second
@@ -28,7 +28,7 @@ SILENT_CHECKS_MAX = 5   # a congested link loses heartbeats for a while, but sti
 
 def maybe_campaign(r: Raft) -> bool:
     """Start an election. Return False if this member is the leader or may not become it."""
-    if r.role == Role.LEADER or not r.promotable():
+    if r.role == LEADER or not r.promotable():
         return False
     if r.config.pre_vote and not r.sole:
         _pre_campaign(r)
@@ -68,12 +68,12 @@ def refuse_vote(r: Raft, message: Message) -> None:
 def learn_commit(r: Raft, message: Message) -> None:
     """Adopt the sender's commit index if this log contains the same entry."""
     if message.commit > r.log.committed and r.log.matches(message.commit, message.commit_term):
-        r.commit_to(message.commit)
+        replication.commit_to(r, message.commit)
 
 
 def on_vote_durable(r: Raft) -> None:
     """Count a candidate's own vote once it is on disk."""
-    if r.role == Role.CANDIDATE and r.durable_term == r.term and r.durable_vote == r.id:
+    if r.role == CANDIDATE and r.durable_term == r.term and r.durable_vote == r.id:
         _count(r, r.id, granted=True)
 
 
@@ -93,7 +93,7 @@ def on_vote_request(r: Raft, message: Message) -> None:
     up_to_date = r.log.is_up_to_date(message.index, message.log_term)
     if r.withheld or not may_vote or not up_to_date:
         refuse_vote(r, message)
-        if pre and not up_to_date and r.leader_exited and r.role == Role.FOLLOWER \
+        if pre and not up_to_date and r.leader_exited and r.role == FOLLOWER \
                 and r.leader == NO_MEMBER:
             maybe_campaign(r)   # this member has the better log, so it doesn't wait for its turn
     elif pre:
@@ -114,7 +114,7 @@ def _defer_to(r: Raft, request: Message) -> None:
     Of two pre-candidates with equal logs, the lower id continues. The election timer keeps running.
     """
     same_log = (request.index, request.log_term) == (r.log.last_index, r.log.last_term)
-    if r.leader or (r.role == Role.PRE_CANDIDATE and same_log and r.id < request.sender):
+    if r.leader or (r.role == PRE_CANDIDATE and same_log and r.id < request.sender):
         return
     timer = r.election_elapsed, r.random_election_ticks
     r.become_follower(r.term, NO_MEMBER)   # clears `leader_exited`, so this happens only once
@@ -124,7 +124,7 @@ def _defer_to(r: Raft, request: Message) -> None:
 def on_vote_response(r: Raft, message: Message) -> None:
     """Count a vote if it belongs to the current campaign."""
     learn_commit(r, message)
-    if r.role == Role.PRE_CANDIDATE:
+    if r.role == PRE_CANDIDATE:
         current = message.reject or message.term == r.term + 1
         expected = message.type == types.PRE_VOTE_RESPONSE and current
     else:
@@ -138,15 +138,10 @@ def _count(r: Raft, member: MemberID, granted: bool) -> None:
     result = tally(r.configuration.voters, r.votes)
     if result == VoteResult.LOST:
         r.become_follower(r.term, NO_MEMBER)
-    elif result == VoteResult.WON and r.role == Role.PRE_CANDIDATE:
+    elif result == VoteResult.WON and r.role == PRE_CANDIDATE:
         campaign(r, transfer=False)
     elif result == VoteResult.WON and r.durable_term == r.term and r.durable_vote == r.id:
         r.become_leader()
-
-
-def send_timeout_now(r: Raft, member: MemberID) -> None:
-    """Make `member` campaign at once, without pre-vote, although the voters have a leader."""
-    r.send_to(member, types.TIMEOUT_NOW)
 
 
 def report_gone(r: Raft, member: MemberID) -> None:
@@ -154,13 +149,13 @@ def report_gone(r: Raft, member: MemberID) -> None:
 
     A false report costs at most one election.
     """
-    if r.role != Role.FOLLOWER or r.leader != member:
+    if r.role != FOLLOWER or r.leader != member:
         return
     request = r.ignored_pre_vote     # from a member that noticed the exit first
     r.become_follower(r.term, NO_MEMBER)
     r.leader_exited = True
     _campaign_staggered(r, member)
-    if request is not None and r.role == Role.FOLLOWER:
+    if request is not None and r.role == FOLLOWER:
         on_vote_request(r, request)
 
 
@@ -172,7 +167,7 @@ def report_reached(r: Raft, members: Sequence[MemberID]) -> bool:
 
     This is disabled without pre-vote, because the vote request alone would depose a leader.
     """
-    if r.role != Role.FOLLOWER or r.leader or not r.configuration.voters or not r.config.pre_vote:
+    if r.role != FOLLOWER or r.leader or not r.configuration.voters or not r.config.pre_vote:
         return True
     if tally(r.configuration.voters, dict.fromkeys([r.id, *members], True)) != VoteResult.WON:
         return False
@@ -208,13 +203,13 @@ def maybe_successor(r: Raft, but: Collection[int] = ()) -> MemberID | None:
 def give_up_leadership(r: Raft) -> None:
     """Step down now, and ask the successor to take over."""
     if successor := maybe_successor(r):
-        send_timeout_now(r, successor)
+        r.send_to(successor, types.TIMEOUT_NOW)
     r.become_follower(r.term, NO_MEMBER)
 
 
 def maybe_step_down(r: Raft) -> None:
     """Make a removed or demoted leader step down once a quorum knows of that change's commit."""
-    known = majority_value(r.configuration.voters, lambda member: r.progress[member].known_commit)
+    known = majority_value([r.progress[voter].known_commit for voter in r.configuration.voters])
     if known >= r.configuration_index:
         give_up_leadership(r)
 

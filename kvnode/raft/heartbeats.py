@@ -1,4 +1,4 @@
-"""Heartbeat and snapshot messages. Entries are replicated in _core/raft/replication.
+"""Heartbeat and snapshot messages. Entries are replicated in `replication`.
 
 A heartbeat names an entry that the follower has acknowledged as durable. A follower without this
 entry was restarted from an older disk, and exits at once (P4).
@@ -8,11 +8,12 @@ Invariants, asserted:
  P4 Entries that a member has acknowledged to the leader of a term stay in its log.
 """
 
-from kvnode._core.raft.errors import LogLostError, MessageError
-from kvnode._core.raft.progress import PROBE, REPLICATE, SNAPSHOT, Progress
-from kvnode._core.raft.types import APPEND_RESPONSE, HEARTBEAT_RESPONSE, Message
 from kvnode.base.ids import Index
+from kvnode.raft import replication
+from kvnode.raft.errors import LogLostError, MessageError
+from kvnode.raft.progress import PROBE, REPLICATE, SNAPSHOT, Progress
 from kvnode.raft.state import Raft
+from kvnode.raft.types import APPEND_RESPONSE, HEARTBEAT_RESPONSE, Message
 
 # The leader's side.
 
@@ -31,7 +32,7 @@ def on_heartbeat_response(r: Raft, message: Message) -> None:
     unacknowledged = progress.match < r.log.last_index and progress.next > progress.match + 1
     if progress.state == PROBE or unacknowledged:
         # If the window is full, this APPEND is empty. Its rejection reveals the lost entries.
-        r.send_append(message.sender, progress)
+        replication.send_append(r, message.sender, progress)
         progress.check_after = r.now + 1
 
 
@@ -63,7 +64,7 @@ def on_heartbeat(r: Raft, message: Message) -> None:
                 f" but its log ends at {r.log.last_index} and does not contain that entry:"
                 " the data directory is old; remove the member and add it again"
             )
-        r.commit_to(message.commit)
+        replication.commit_to(r, message.commit)
     index = Index(0) if r.withheld else min(r.log.committed, r.log.persisted)
     r.send(Message(
         HEARTBEAT_RESPONSE, message.sender, r.id, r.term, index,
@@ -77,10 +78,10 @@ def on_snapshot(r: Raft, message: Message) -> None:
     if snapshot is None or snapshot.term > message.term:
         raise MessageError(f"SNAPSHOT from {message.sender} without a valid snapshot")
     if snapshot.index <= r.log.committed or r.id not in snapshot.configuration.members():
-        r.acknowledge(message.sender, r.log.committed)
+        replication.acknowledge(r, message.sender, r.log.committed)
     elif r.log.matches(snapshot.index, snapshot.term):
-        r.commit_to(snapshot.index)
-        r.acknowledge(message.sender, snapshot.index)
+        replication.commit_to(r, snapshot.index)
+        replication.acknowledge(r, message.sender, snapshot.index)
     else:
         r.log.restore(snapshot)
         r.set_configuration(snapshot.configuration, snapshot.configuration_index)

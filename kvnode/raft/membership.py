@@ -1,4 +1,4 @@
-"""Proposing configuration changes, and enacting them when they are committed.
+"""Proposing configuration changes. `replication.commit_to` enacts them.
 
 A change takes effect on each member as soon as it is committed there, without waiting for the state
 machine. Only one change is in flight at a time (R6). Its entry is sent and persisted together with
@@ -10,18 +10,18 @@ leading, without counting itself, until a quorum of the others knows of the comm
 would still need its vote. It then asks the best follower to campaign, and steps down.
 """
 
-from kvnode._core.raft.configuration import (
+from kvnode.base.ids import Index, MemberID, Term
+from kvnode.raft.configuration import (
     Change,
     ChangeType,
     ConfigurationChange,
     apply_change,
     encode_change,
 )
-from kvnode._core.raft.errors import ConfigurationRefusedError, LearnerNotReadyError
-from kvnode._core.raft.progress import SNAPSHOT
-from kvnode._core.raft.types import ENTRY_CONFIGURATION, Role
-from kvnode.base.ids import Index, MemberID, Term
+from kvnode.raft.errors import ConfigurationRefusedError, LearnerNotReadyError
+from kvnode.raft.progress import SNAPSHOT
 from kvnode.raft.state import Raft
+from kvnode.raft.types import ENTRY_CONFIGURATION
 
 
 def propose(r: Raft, change: Change, context: bytes) -> tuple[Index, Term]:
@@ -53,26 +53,3 @@ def _check_caught_up(r: Raft, member: MemberID) -> None:
         raise LearnerNotReadyError(f"learner {member} is not in sync with the leader")
     if lag > r.config.learner_lag_max:
         raise LearnerNotReadyError(f"learner {member} lacks {lag} entries")
-
-
-def enact_committed(r: Raft) -> None:
-    """Put the changes up to the commit index into effect."""
-    changes = r.log.changes
-    while changes and changes[0][0] <= r.log.committed:
-        index, change = changes.popleft()
-        if index > r.configuration_index:   # a snapshot may have brought a newer configuration
-            _enact(r, change, index)
-
-
-def _enact(r: Raft, change: ConfigurationChange, index: Index) -> None:
-    configuration = apply_change(r.configuration, change)
-    if r.role != Role.LEADER:
-        r.set_configuration(configuration, index)
-        return
-    for member, progress in r.progress.items():
-        if progress.state != SNAPSHOT:
-            r.send_append(member, progress)
-    r.set_configuration(configuration, index)
-    r.track_members()
-    if r.transferee and r.transferee not in configuration.voters:
-        r.transferee = MemberID(0)

@@ -2,27 +2,35 @@
 
 The package docstring has the caller's contract. A node is used from one thread. It has no clock or
 randomness of its own, and its only I/O is reading the log storage. Messages enter through `step`,
-which calls `step_term` and `step_other` for everything except ordinary replication.
+which checks their term and passes them on by role.
 """
 
 from contextlib import suppress
 
-from kvnode._core.raft import types
-from kvnode._core.raft.config import NodeConfig
-from kvnode._core.raft.configuration import Change, encode_change, first_change
-from kvnode._core.raft.errors import (
+from kvnode.base.ids import Index, MemberID, Term
+from kvnode.raft import election, heartbeats, membership, reads, replication, types
+from kvnode.raft.config import NodeConfig
+from kvnode.raft.configuration import Change, encode_change, first_change
+from kvnode.raft.errors import (
     MessageError,
     NotLeaderError,
     OverloadedError,
     TransferringError,
 )
-from kvnode._core.raft.progress import REPLICATE, SNAPSHOT
-from kvnode._core.raft.types import NO_MEMBER, Entry, Message, Role, Snapshot
-from kvnode.base.ids import Index, MemberID, Term
-from kvnode.raft import election, heartbeats, membership, reads
+from kvnode.raft.progress import REPLICATE, SNAPSHOT
+from kvnode.raft.ready import Ready, maybe_take
 from kvnode.raft.state import Raft
+from kvnode.raft.types import (
+    FOLLOWER,
+    LEADER,
+    NO_MEMBER,
+    Entry,
+    Message,
+    Snapshot,
+)
 
 _FROM_LEADER = frozenset((types.APPEND, types.HEARTBEAT, types.SNAPSHOT))
+_FROM_FOLLOWER = frozenset((types.APPEND_RESPONSE, types.HEARTBEAT_RESPONSE))
 _VOTE_REQUESTS = frozenset((types.VOTE, types.PRE_VOTE))
 
 
@@ -36,13 +44,6 @@ class Node(Raft):
     report_gone = election.report_gone
     report_reached = election.report_reached
 
-    # The compiled base class calls these.
-    advance_reads = reads.advance
-    enact_committed = membership.enact_committed
-    maybe_step_down = election.maybe_step_down
-    on_vote_durable = election.on_vote_durable
-    send_timeout_now = election.send_timeout_now
-
     def __init__(self, config: NodeConfig) -> None:
         super().__init__(config)
         self.become_follower(self.term, NO_MEMBER)
@@ -50,7 +51,7 @@ class Node(Raft):
             self._bootstrap()
         # Applied entries are committed, even if the last durable hard state is older.
         elif config.applied > self.log.committed:
-            self.commit_to(config.applied)
+            replication.commit_to(self, config.applied)
 
     def _bootstrap(self) -> None:
         """Append the entry that all founders share, so that later members find it in the log."""
@@ -66,7 +67,7 @@ class Node(Raft):
         """Advance the logical clock by one tick."""
         self.now += 1
         self.election_elapsed += 1
-        if self.role == Role.LEADER:
+        if self.role == LEADER:
             self._tick_leader()
         elif self.election_elapsed >= self.random_election_ticks:
             if self.promotable():
@@ -87,7 +88,7 @@ class Node(Raft):
             self.transferee = NO_MEMBER
             if config.check_quorum:
                 election.check_quorum(self)
-                if self.role != Role.LEADER:
+                if self.role != LEADER:
                     return
         self.heartbeat_elapsed += 1
         if self.heartbeat_elapsed >= config.heartbeat_ticks and not self.quiet:
@@ -106,14 +107,24 @@ class Node(Raft):
         Its earlier votes and acknowledgements remain valid.
         """
         self.withheld = withheld
-        if withheld and self.role == Role.LEADER:
+        if withheld and self.role == LEADER:
             election.give_up_leadership(self)
-        elif withheld and self.role != Role.FOLLOWER:
+        elif withheld and self.role != FOLLOWER:
             self.become_follower(self.term, NO_MEMBER)
 
     # Proposals.
 
-    def forward(self, data: bytes) -> tuple[Index, Term]:
+    def propose(self, data: bytes) -> tuple[Index, Term]:
+        """Append `data` as one entry, and return its (index, term).
+
+        A follower forwards the data and returns (0, 0), so the outcome shows only in the log.
+        ProposalRefusedError means that the data was neither appended nor sent.
+        """
+        if self.role == LEADER:
+            return replication.append(self, data)
+        return self._forward(data)
+
+    def _forward(self, data: bytes) -> tuple[Index, Term]:
         """Queue a follower's proposal for the leader."""
         if self.leader == NO_MEMBER:
             raise NotLeaderError(self.leader)
@@ -124,11 +135,11 @@ class Node(Raft):
         self.forwarding_bytes = held + len(data)
         return Index(0), Term(0)
 
-    def send_forwarded(self) -> None:
+    def _send_forwarded(self) -> None:
         """Send the queued proposals to the leader, or append them if this member leads by now."""
         for data in self.forwarding:   # one message each, to stay within the peer's size limit
             entry = Entry(Index(0), Term(0), types.ENTRY_NORMAL, data)
-            if self.role == Role.LEADER:
+            if self.role == LEADER:
                 self._propose_forwarded(entry)
             elif self.leader != NO_MEMBER:
                 self.send_to_leader(types.PROPOSE, entries=(entry,))
@@ -146,7 +157,7 @@ class Node(Raft):
         Raises NotLeaderError on other members. `sole_voter` is False on return, and the change is
         not sent before the next Ready.
         """
-        if self.role != Role.LEADER:
+        if self.role != LEADER:
             raise NotLeaderError(self.leader)
         if self.transferee or not self.is_voter():
             raise TransferringError(f"leadership is going to member {self.transferee}")
@@ -154,7 +165,7 @@ class Node(Raft):
 
     def transfer_leadership(self, member: MemberID) -> None:
         """Transfer leadership to a voter. The attempt is abandoned after an election timeout."""
-        if self.role != Role.LEADER:
+        if self.role != LEADER:
             if self.leader == NO_MEMBER:
                 raise NotLeaderError(self.leader)
             self.send_to_leader(types.TRANSFER_LEADER, context=member)
@@ -167,9 +178,9 @@ class Node(Raft):
         self.election_elapsed = 0
         progress = self.progress[member]
         if progress.match == self.log.last_index:
-            election.send_timeout_now(self, member)
+            self.send_to(member, types.TIMEOUT_NOW)
         elif progress.state != SNAPSHOT:
-            self.send_append(member, progress)   # the response reveals any lost entries
+            replication.send_append(self, member, progress)   # the response reveals lost entries
 
     # Reads.
 
@@ -207,7 +218,7 @@ class Node(Raft):
         The snapshot's bytes must arrive first. Return False if the snapshot is no longer needed.
         """
         progress = self.progress.get(member)
-        if self.role != Role.LEADER or progress is None or progress.state != SNAPSHOT:
+        if self.role != LEADER or progress is None or progress.state != SNAPSHOT:
             return False
         assert snapshot.index <= self.log.committed, "L5: snapshot above the commit index"
         progress.pending_snapshot = snapshot.index
@@ -235,7 +246,28 @@ class Node(Raft):
 
     # Messages.
 
-    def step_term(self, message: Message) -> bool:
+    def step(self, message: Message) -> None:
+        """Handle a peer's message. After MessageError it was ignored. LogLostError is fatal."""
+        kind = message.type
+        if message.to != self.id or kind not in types.MESSAGE_TYPES:
+            raise MessageError(f"message of type {kind} for {message.to}, not {self.id}")
+        if kind == types.APPEND:
+            replication.check_append(message)
+        if message.term != self.term and not self._step_term(message):
+            return
+        if kind in _VOTE_REQUESTS:
+            election.on_vote_request(self, message)
+        elif self.role == LEADER:
+            self._step_leader(message)
+        elif self.role == FOLLOWER:
+            self._step_follower(message)
+        elif kind in _FROM_LEADER:   # another candidate has won
+            self.become_follower(message.term, message.sender)
+            self._step_follower(message)
+        elif kind in (types.PRE_VOTE_RESPONSE, types.VOTE_RESPONSE):
+            election.on_vote_response(self, message)
+
+    def _step_term(self, message: Message) -> bool:
         """Handle a message from another term. Return whether it should be processed further."""
         kind = message.type
         if message.term == 0:       # only requests to the leader are valid in any term
@@ -262,29 +294,17 @@ class Node(Raft):
             election.refuse_vote(self, message)
         return False
 
-    def step_other(self, message: Message) -> None:
-        """Handle any message except an APPEND on a follower or its response on the leader."""
-        kind, role = message.type, self.role
-        if kind in _VOTE_REQUESTS:
-            election.on_vote_request(self, message)
-        elif role == Role.LEADER:
-            self.step_leader(message)
-        elif role == Role.FOLLOWER:
-            self.step_follower(message)
-        elif kind in _FROM_LEADER:   # another candidate has won
-            self.become_follower(message.term, message.sender)
-            self.step_follower(message)
-        elif kind in (types.PRE_VOTE_RESPONSE, types.VOTE_RESPONSE):
-            election.on_vote_response(self, message)
-
-    def step_leader(self, message: Message) -> None:
+    def _step_leader(self, message: Message) -> None:
         kind = message.type
         assert kind not in _FROM_LEADER, f"R2: {message.sender} leads term {self.term} too"
-        if kind == types.HEARTBEAT_RESPONSE and message.sender in self.progress:
-            heartbeats.on_heartbeat_response(self, message)
-            reads.on_round_response(self, message)
+        if kind in _FROM_FOLLOWER and message.sender in self.progress:
+            if kind == types.APPEND_RESPONSE:
+                replication.on_append_response(self, message)
+            else:
+                heartbeats.on_heartbeat_response(self, message)
+                reads.on_round_response(self, message)
             if not self.is_voter():
-                self.maybe_step_down()
+                election.maybe_step_down(self)
         elif kind == types.READ_INDEX:
             reads.on_read_index(self, message)
         elif kind == types.PROPOSE:
@@ -293,14 +313,14 @@ class Node(Raft):
         elif kind == types.TRANSFER_LEADER and message.context in self.configuration.voters:
             self.transfer_leadership(MemberID(message.context))
 
-    def step_follower(self, message: Message) -> None:
+    def _step_follower(self, message: Message) -> None:
         # Requests meant for the leader are dropped, and their senders retry. If they were
         # forwarded, they could loop between two members that take each other for the leader.
         kind = message.type
         if kind in _FROM_LEADER:
             self.on_leader_contact(message.sender)
         if kind == types.APPEND:
-            self.on_append(message)
+            replication.on_append(self, message)
         elif kind == types.HEARTBEAT:
             heartbeats.on_heartbeat(self, message)
         elif kind == types.SNAPSHOT:
@@ -309,3 +329,52 @@ class Node(Raft):
             reads.on_read_index_response(self, message)
         elif kind == types.TIMEOUT_NOW and self.promotable():
             election.campaign(self, transfer=True)
+
+    # The work for the caller, and its completion.
+
+    def ready(self) -> Ready | None:
+        """Return the next Ready, or None if there is nothing to persist, send or apply."""
+        if self.forwarding:
+            self._send_forwarded()
+        if self.reads.waiting or self.reads.remote or self.reads.forwarded:
+            reads.advance(self)
+        if self.progress and not self.quiet:
+            replication.replicate(self)
+            if self.log.tail:
+                replication.trim_tail(self)
+        return maybe_take(self)
+
+    def on_persisted(self, number: int) -> None:
+        """Report that all Readies up to `number` are durable. Call it only after the fsync."""
+        assert number <= self.ready_number, "L6: persisted a Ready that was not handed out"
+        mark = self.log.persisted_to(number)
+        if mark is None:
+            return
+        self.durable_commit = mark.commit
+        if mark.term != self.durable_term or mark.vote != self.durable_vote:
+            self.durable_term, self.durable_vote = mark.term, mark.vote
+            election.on_vote_durable(self)
+        replication.maybe_commit(self)
+        replication.trim_tail(self)
+
+    def on_applied(self, index: Index) -> None:
+        """Report that the state machine has applied all entries up to `index`."""
+        assert index <= self.log.handed_applying, "L5: applied an entry that was not handed out"
+        self.log.applied = max(self.log.applied, index)
+
+    @property
+    def released(self) -> Index:
+        """The index up to which the state machine may apply, as of the last Ready."""
+        return self.log.handed_applying
+
+    @property
+    def sole_voter(self) -> bool:
+        """Whether no other member can commit, so that reads need only this leader's commit index.
+
+        It turns False as soon as a configuration change is appended, before the change is sent.
+        """
+        committed = self.log.committed
+        return (
+            self.sole and self.role == LEADER and committed >= self.term_first_index
+            and self.pending_configuration_index <= committed
+        )

@@ -1,11 +1,9 @@
 """Majority rules for elections, commits and read rounds."""
 
-from collections.abc import Callable, Mapping
+from collections.abc import Mapping, Sequence
 from enum import Enum
 
 from kvnode.base.ids import MemberID
-
-Voters = tuple[MemberID, ...]
 
 
 class VoteResult(Enum):
@@ -16,12 +14,12 @@ class VoteResult(Enum):
     WON = 2
 
 
-def majority_value(voters: Voters, value_of: Callable[[MemberID], int]) -> int:
-    """Return the greatest value that a majority of `voters` has reached. There must be a voter."""
-    return sorted(map(value_of, voters))[(len(voters) - 1) // 2]
+def majority_value(values: Sequence[int]) -> int:
+    """Return the greatest value that a majority has reached, given the value of each voter."""
+    return sorted(values)[(len(values) - 1) // 2]
 
 
-def tally(voters: Voters, votes: Mapping[MemberID, bool]) -> VoteResult:
+def tally(voters: Sequence[MemberID], votes: Mapping[MemberID, bool]) -> VoteResult:
     """Count the votes so far. The election is lost once a majority is out of reach."""
     ballots = [votes.get(member) for member in voters]
     majority = len(voters) // 2 + 1

@@ -13,19 +13,24 @@ Invariants:
  R7 (see `state`) is asserted when a round starts.
 """
 
-from kvnode._core.raft import types
-from kvnode._core.raft.errors import CompactedError, MessageError
-from kvnode._core.raft.open_reads import Round
-from kvnode._core.raft.types import NO_MEMBER, Message, ReadState, Role
 from kvnode.base.ids import Index, MemberID, Term
+from kvnode.raft import types
+from kvnode.raft.errors import CompactedError, MessageError
+from kvnode.raft.open_reads import Round
 from kvnode.raft.quorum import majority_value
 from kvnode.raft.state import Raft
+from kvnode.raft.types import (
+    LEADER,
+    NO_MEMBER,
+    Message,
+    ReadState,
+)
 
 
 def advance(r: Raft) -> None:
     """Answer the waiting reads, start a round for them, or forward them. Runs for each Ready."""
     reads = r.reads
-    if r.role == Role.LEADER:
+    if r.role == LEADER:
         if (reads.waiting or reads.remote) and r.term_committed() and not r.quiet:
             if r.sole:
                 _answer(r, r.log.committed, reads.waiting, reads.remote)
@@ -70,10 +75,10 @@ def on_round_response(r: Raft, message: Message) -> None:
     progress.acked_round = message.context
     if not reads.rounds:
         return
-    reached = majority_value(
-        r.configuration.voters,
-        lambda member: reads.number if member == r.id else r.progress[member].acked_round,
-    )
+    reached = majority_value([
+        reads.number if voter == r.id else r.progress[voter].acked_round
+        for voter in r.configuration.voters
+    ])
     while reads.rounds and reads.rounds[0].number <= reached:
         round_ = reads.rounds.popleft()
         _answer(r, round_.index, round_.contexts, round_.remote)

@@ -7,7 +7,7 @@ Invariants, asserted here or in the module named:
  R1 The term never decreases, and a member votes at most once per term.
  R2 A term has at most one leader (`node`).
  R3 A member becomes leader only after its vote for itself is durable.
- R4 A leader counts replicas only for entries of its own term (_core/raft/replication).
+ R4 A leader counts replicas only for entries of its own term (`replication`).
  R5 A message is sent only after the state it reports is durable. Every message waits for its term,
     a VOTE or its response waits for the vote, and an APPEND_RESPONSE waits for the entries.
  R6 A leader's log has at most one uncommitted configuration change (`membership`).
@@ -15,56 +15,112 @@ Invariants, asserted here or in the module named:
     the commit index at the start of the round (`reads`).
 """
 
+from collections import deque
 from typing import Any
 
-from kvnode._core.raft.config import NodeConfig
-from kvnode._core.raft.configuration import Configuration
-from kvnode._core.raft.log import RaftLog
-from kvnode._core.raft.open_reads import Reads
-from kvnode._core.raft.progress import Progress
-from kvnode._core.raft.replication import Replication
-from kvnode._core.raft.types import ENTRY_NORMAL, NO_MEMBER, Message, Role
 from kvnode.base.ids import Index, MemberID, Term
+from kvnode.raft.config import NodeConfig
+from kvnode.raft.configuration import Configuration
+from kvnode.raft.log import RaftLog
+from kvnode.raft.open_reads import Reads
+from kvnode.raft.progress import Progress
+from kvnode.raft.types import (
+    CANDIDATE,
+    ENTRY_NORMAL,
+    FOLLOWER,
+    LEADER,
+    NO_MEMBER,
+    PRE_CANDIDATE,
+    Message,
+    Snapshot,
+)
 
 
-class Raft(Replication):
-    """Adds roles and election state to the compiled replication state."""
+class Raft:
+    """The whole state of one member."""
 
+    # Without slots, an object with this many attributes makes every access slower.
     __slots__ = (
-        "config",
-        "forwarding_bytes",
-        "heartbeat_elapsed",
-        "ignored_pre_vote",
-        "leader_exited",
-        "muted",
-        "quarantined",
-        "random_election_ticks",
-        "removed",
-        "votes",
+        "commit_handed", "config", "configuration", "configuration_handed", "configuration_index",
+        "durable_commit", "durable_term", "durable_vote", "election_elapsed", "forwarding",
+        "forwarding_bytes", "heartbeat_elapsed", "id", "ignored_pre_vote", "leader",
+        "leader_exited", "leader_handed", "log", "messages", "messages_after_persist", "muted",
+        "now", "pending_configuration_index", "progress", "quarantined", "quiet",
+        "random_election_ticks", "reads", "ready_number", "removed", "role", "role_handed",
+        "snapshot_handed", "snapshot_requests", "sole", "term", "term_first_index", "term_handed",
+        "transferee", "uncommitted", "uncommitted_bytes", "vote", "vote_handed", "votes",
+        "withheld",
     )
 
     def __init__(self, config: NodeConfig) -> None:
         config.validate()
-        log = RaftLog(
+        self.config = config
+        self.id = config.id
+        self.term, self.vote, commit = config.hard_state
+        self.durable_term, self.durable_vote, self.durable_commit = config.hard_state
+        self.log = RaftLog(
             config.storage,
             config.snapshot_index,
             config.snapshot_term,
             # Compacted entries are committed, even if the last hard state is older.
-            max(config.hard_state.commit, config.snapshot_index, config.storage.first_index - 1),
+            max(commit, config.snapshot_index, Index(config.storage.first_index - 1)),
             max(config.applied, config.snapshot_index),
         )
-        super().__init__(config, log, Reads(config.random.getrandbits(62)))
-        self.config = config
+        self.reads = Reads(config.random.getrandbits(62))
+        self.role = FOLLOWER
+        self.leader = NO_MEMBER
+
+        # Members.
+        self.configuration = config.configuration
+        self.configuration_index = config.configuration_index
+        self.sole = self.configuration.voters == (self.id,)     # no other member votes
         self.removed = False                          # a configuration change removed this member
-        self.set_configuration(config.configuration, config.configuration_index)
-        self.heartbeat_elapsed = 0
-        self.random_election_ticks = 0
+        self.withheld = False                         # this member is in quarantine
+        self.quarantined: set[int] = set()            # other members; the caller keeps it current
+
+        # Time and elections.
+        self.now = 0                                  # ticks since the start
+        self.election_elapsed = self.heartbeat_elapsed = self.random_election_ticks = 0
         self.votes: dict[MemberID, bool] = {}
         self.leader_exited = False                    # the process of this term's leader is gone
         self.ignored_pre_vote: Message | None = None  # the last one; see `hears_leader`
-        self.forwarding_bytes = 0
+
+        # While leading.
+        self.progress: dict[MemberID, Progress] = {}  # of all other members
+        self.term_first_index = Index(0)              # the empty entry that it appended first
+        self.pending_configuration_index = Index(0)   # the next change waits for this commit
+        self.uncommitted: deque[tuple[Index, int]] = deque()    # proposals and their bytes
+        self.uncommitted_bytes = 0
+        self.transferee = NO_MEMBER
         self.muted = False                            # see `Node.mute`
-        self.quarantined: set[int] = set()            # other members; the caller keeps it current
+        self.quiet = False                            # send no heartbeats or new entries
+
+        # For the next Ready.
+        self.forwarding: list[bytes] = []             # proposals for the leader
+        self.forwarding_bytes = 0
+        self.messages: list[Message] = []
+        self.messages_after_persist: list[Message] = []
+        self.snapshot_requests: list[MemberID] = []
+
+        # As of the last Ready.
+        self.ready_number = 0
+        self.term_handed, self.vote_handed, self.commit_handed = config.hard_state
+        self.leader_handed, self.role_handed = self.leader, self.role
+        self.configuration_handed = self.configuration_index
+        self.snapshot_handed: Snapshot | None = None
+
+    # Sending.
+
+    def send(self, message: Message) -> None:
+        """Queue a message to be sent as soon as the current term is durable."""
+        if self.durable_term == self.term:
+            self.messages.append(message)
+        else:
+            self.messages_after_persist.append(message)
+
+    def send_after_persist(self, message: Message) -> None:
+        """Queue a message to be sent once all of the current state is durable."""
+        self.messages_after_persist.append(message)
 
     def send_to(self, member: MemberID, kind: int, **fields: Any) -> None:
         """Queue a message of the current term."""
@@ -91,7 +147,8 @@ class Raft(Replication):
         self.progress = {}
         self.transferee = NO_MEMBER
         self.pending_configuration_index = Index(0)
-        self.forget_uncommitted()
+        self.uncommitted.clear()
+        self.uncommitted_bytes = 0
         self.quiet = self.muted
         self.reads.role_changed()
 
@@ -100,29 +157,37 @@ class Raft(Replication):
         ticks = self.config.election_ticks
         self.random_election_ticks = ticks + self.config.random.randrange(ticks)
 
+    def on_leader_contact(self, leader: MemberID) -> None:
+        """Record a message from the leader of this term, and reset the election timer."""
+        if self.leader != leader:
+            assert not self.leader, f"R2: {self.leader} leads this term"
+            self.leader = leader
+            self.draw_election_ticks()   # an early campaign may have shortened the timeout
+        self.election_elapsed = 0
+
     def become_follower(self, term: Term, leader: MemberID) -> None:
         self._reset(term)
-        self.role = Role.FOLLOWER
+        self.role = FOLLOWER
         self.leader = leader
 
     def become_pre_candidate(self) -> None:
         """Start a pre-vote, which changes neither the term nor the vote."""
-        assert self.role != Role.LEADER, "R2: a leader does not campaign"
-        self.role = Role.PRE_CANDIDATE
+        assert self.role != LEADER, "R2: a leader does not campaign"
+        self.role = PRE_CANDIDATE
         self.leader = NO_MEMBER
         self.votes = {}
 
     def become_candidate(self) -> None:
-        assert self.role != Role.LEADER, "R2: a leader does not campaign"
+        assert self.role != LEADER, "R2: a leader does not campaign"
         self._reset(Term(self.term + 1))
-        self.role = Role.CANDIDATE
+        self.role = CANDIDATE
         self.vote = self.id
 
     def become_leader(self) -> None:
-        assert self.role == Role.CANDIDATE, "R3: only a candidate wins"
+        assert self.role == CANDIDATE, "R3: only a candidate wins"
         assert self.durable_term == self.term and self.durable_vote == self.id, "R3"
         self._reset(self.term)
-        self.role = Role.LEADER
+        self.role = LEADER
         self.leader = self.id
         self.track_members()
         # The uncommitted entries may include a configuration change, so wait for all of them.
@@ -145,6 +210,9 @@ class Raft(Replication):
         self.configuration = configuration
         self.configuration_index = index
         self.sole = configuration.voters == (self.id,)
+
+    def is_voter(self) -> bool:
+        return self.id in self.configuration.voters
 
     def promotable(self) -> bool:
         """Return whether this member may campaign."""

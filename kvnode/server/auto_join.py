@@ -37,7 +37,6 @@ from functools import partial
 from pathlib import Path
 from typing import TypeVar
 
-from kvnode._core.net.peer_header import Header
 from kvnode.base import failpoint
 from kvnode.base.clock import random_u64
 from kvnode.base.codes import STATUS, Code
@@ -47,6 +46,7 @@ from kvnode.net.frames import ChangeMember, MemberChanged
 from kvnode.net.members import Member, MemberOp, encode_members
 from kvnode.net.peer_endpoints import PeerEndpoints
 from kvnode.net.peer_frames import PeerFrame
+from kvnode.net.peer_header import Header
 from kvnode.net.peer_sockets import request
 from kvnode.server import founding_record
 from kvnode.server.discovery import members_of

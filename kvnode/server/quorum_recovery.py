@@ -23,7 +23,11 @@ from contextlib import ExitStack, closing, contextmanager, suppress
 from pathlib import Path
 from typing import NamedTuple
 
-from kvnode._core.raft.configuration import (
+from kvnode.base.errors import CallerError
+from kvnode.base.ids import MemberID
+from kvnode.base.limits import MIB
+from kvnode.net.peer_frames import Started, incarnation_after
+from kvnode.raft.configuration import (
     Change,
     ChangeType,
     Configuration,
@@ -34,12 +38,8 @@ from kvnode._core.raft.configuration import (
     encode_change,
     encode_configuration,
 )
-from kvnode._core.raft.errors import ConfigurationRefusedError
-from kvnode._core.raft.types import ENTRY_CONFIGURATION
-from kvnode.base.errors import CallerError
-from kvnode.base.ids import MemberID
-from kvnode.base.limits import MIB
-from kvnode.net.peer_frames import Started, incarnation_after
+from kvnode.raft.errors import ConfigurationRefusedError
+from kvnode.raft.types import ENTRY_CONFIGURATION
 from kvnode.server.consensus.starts import StartFiles
 from kvnode.server.data_directory import lock_log, log_folder, open_data_dir, refuse_etcd_dir
 from kvnode.server.identity import fence

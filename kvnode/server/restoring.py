@@ -23,7 +23,6 @@ from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
 from pathlib import Path
 
-from kvnode._core.raft.configuration import Configuration, encode_configuration
 from kvnode._core.state.machine import Machine
 from kvnode._core.storage.lmdb_store import LmdbStore
 from kvnode._core.storage.store_txn import TREE_META, WriteTxn
@@ -38,6 +37,7 @@ from kvnode.etcd_files.replay import replay
 from kvnode.etcd_files.source import Source
 from kvnode.etcd_files.wal import Entry
 from kvnode.net.members import Member
+from kvnode.raft.configuration import Configuration, encode_configuration
 from kvnode.server.data_directory import UNFINISHED, link_log, lock
 from kvnode.server.discovery import hash_id
 from kvnode.server.identity import Identity, found_cluster, write_identity

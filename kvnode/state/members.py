@@ -17,8 +17,8 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping
 from typing import NamedTuple
 
-from kvnode._core.raft.configuration import ChangeType, ConfigurationChange
 from kvnode.net.members import Member, decode_table, encode_members
+from kvnode.raft.configuration import ChangeType, ConfigurationChange
 
 
 class MemberTable(NamedTuple):

@@ -6,13 +6,13 @@ from collections.abc import Iterator
 from pathlib import Path
 
 from kvnode._core.codec.envelope import build_batch
-from kvnode._core.net.peer_header import HEADER_BYTES, Header, decode_header
-from kvnode._core.raft.codec import encode_message
-from kvnode._core.raft.types import HEARTBEAT, PROPOSE, Entry, Message
 from kvnode.client.client import Client
 from kvnode.net.frames import ChangeMember, Frame
 from kvnode.net.members import Member, MemberOp, encode_members
 from kvnode.net.peer_frames import Forwarded, PeerFrame
+from kvnode.net.peer_header import HEADER_BYTES, Header, decode_header
+from kvnode.raft.codec import encode_message
+from kvnode.raft.types import HEARTBEAT, PROPOSE, Entry, Message
 from tests.faults.zmtp import MORE, Raw
 from tests.support.cluster import Cluster, serving
 

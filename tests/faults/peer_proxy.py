@@ -27,10 +27,10 @@ import time
 from collections import Counter
 from collections.abc import Iterator, Sequence
 
-from kvnode._core.net.peer_header import HEADER_BYTES, decode_header
-from kvnode._core.raft.codec import decode_message
 from kvnode.base.errors import DecodeError
 from kvnode.net.peer_frames import PeerFrame
+from kvnode.net.peer_header import HEADER_BYTES, decode_header
+from kvnode.raft.codec import decode_message
 from tests.faults.zmtp import COMMAND, GREETING, LONG, MORE
 from tests.raft.names import MESSAGE_NAMES
 from tests.support.cluster import Cluster

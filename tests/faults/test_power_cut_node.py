@@ -25,11 +25,11 @@ from pathlib import Path
 
 import pytest
 
-from kvnode._core.raft.codec import encode_entries
 from kvnode._core.state.machine import Machine
 from kvnode.base.codes import Kind
 from kvnode.base.failpoint import FOLDER_VARIABLE, VARIABLE
 from kvnode.client.client import Client
+from kvnode.raft.codec import encode_entries
 from kvnode.storage.flusher import Policy
 from kvnode.storage.layout import current_generation, folder_of
 from kvnode.storage.store import open_for_write

@@ -8,13 +8,13 @@ from __future__ import annotations
 
 import sys
 
-from kvnode._core.raft.configuration import (
+from kvnode.base.errors import DecodeError
+from kvnode.raft.configuration import (
     decode_change,
     decode_configuration,
     encode_change,
     encode_configuration,
 )
-from kvnode.base.errors import DecodeError
 
 
 def fuzz(data: bytes) -> None:

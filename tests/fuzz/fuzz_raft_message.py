@@ -8,8 +8,8 @@ from __future__ import annotations
 
 import sys
 
-from kvnode._core.raft.codec import decode_message, encode_message
 from kvnode.base.errors import DecodeError
+from kvnode.raft.codec import decode_message, encode_message
 
 
 def fuzz(data: bytes) -> None:

@@ -14,12 +14,12 @@ from dataclasses import replace
 import pytest
 import zmq
 
-from kvnode._core.net.peer_header import Header, decode_header
 from kvnode.base.errors import ConfigError, DecodeError
 from kvnode.base.versions import FORMAT
 from kvnode.net import peer_sockets
 from kvnode.net.members import Member, encode_members
 from kvnode.net.peer_frames import Chunk, ChunkAck, ChunkState, PeerFrame, Ping
+from kvnode.net.peer_header import Header, decode_header
 from kvnode.net.peer_sockets import PART_BYTES, PeerSockets
 from kvnode.net.resolver import Answer
 from tests.support.linear import wait_until

@@ -13,14 +13,14 @@ from collections.abc import Iterator
 import pytest
 import zmq
 
-from kvnode._core.consensus.entry_path import BULK
-from kvnode._core.net.peer_header import Header, decode_header, split_reply
-from kvnode._core.raft import types
 from kvnode.base.errors import ConfigError
 from kvnode.base.versions import FORMAT
 from kvnode.net import peer_sockets
 from kvnode.net.peer_frames import PeerFrame
+from kvnode.net.peer_header import Header, decode_header, split_reply
 from kvnode.net.peer_sockets import BULK_BYTES, PeerSockets
+from kvnode.raft import types
+from kvnode.server.consensus.entry_path import BULK
 from tests.support.peer_frames import CLUSTER, SECONDS_MAX, send, wait
 from tests.support.process import free_ports, memory
 

@@ -17,13 +17,13 @@ from __future__ import annotations
 from collections import deque
 from random import Random
 
-from kvnode._core.raft.config import NodeConfig
-from kvnode._core.raft.configuration import Configuration
-from kvnode._core.raft.errors import CompactedError, ProposalRefusedError
-from kvnode._core.raft.ready import Ready
-from kvnode._core.raft.types import APPEND_RESPONSE, SNAPSHOT, Entry, Message, Role, Snapshot, Span
 from kvnode.base.ids import Index, MemberID, Term
+from kvnode.raft.config import NodeConfig
+from kvnode.raft.configuration import Configuration
+from kvnode.raft.errors import CompactedError, ProposalRefusedError
 from kvnode.raft.node import Node
+from kvnode.raft.ready import Ready
+from kvnode.raft.types import APPEND_RESPONSE, SNAPSHOT, Entry, Message, Role, Snapshot, Span
 from tests.raft.memory import MemoryStorage
 
 

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from collections import Counter
 
-from kvnode._core.raft.configuration import EMPTY, Change, ChangeType
-from kvnode._core.raft.errors import ProposalRefusedError
 from kvnode.base.ids import MemberID
+from kvnode.raft.configuration import EMPTY, Change, ChangeType
+from kvnode.raft.errors import ProposalRefusedError
 from kvnode.raft.node import Node
 from tests.raft.cluster import Cluster, Member
 

@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-from kvnode._core.raft.configuration import Configuration
-from kvnode._core.raft.errors import CompactedError
-from kvnode._core.raft.ready import Ready
-from kvnode._core.raft.types import Entry, HardState, Snapshot
 from kvnode.base.ids import Index, MemberID, Term
+from kvnode.raft.configuration import Configuration
+from kvnode.raft.errors import CompactedError
+from kvnode.raft.ready import Ready
+from kvnode.raft.types import Entry, HardState, Snapshot
 
 
 class MemoryStorage:

@@ -1,6 +1,6 @@
 """The names of Raft's message types, as scripts and fault rules spell them."""
 
-from kvnode._core.raft import types
+from kvnode.raft import types
 
 MESSAGE_NAMES = {
     number: name.lower().replace("_", "-")

@@ -40,7 +40,8 @@ from __future__ import annotations
 
 import ast
 
-from kvnode._core.raft.configuration import (
+from kvnode.base.ids import Index, MemberID
+from kvnode.raft.configuration import (
     EMPTY,
     Change,
     ChangeType,
@@ -48,9 +49,9 @@ from kvnode._core.raft.configuration import (
     ConfigurationChange,
     decode_change,
 )
-from kvnode._core.raft.errors import LogLostError, MessageError, ProposalRefusedError
-from kvnode._core.raft.ready import Ready
-from kvnode._core.raft.types import (
+from kvnode.raft.errors import LogLostError, MessageError, ProposalRefusedError
+from kvnode.raft.ready import Ready
+from kvnode.raft.types import (
     APPEND,
     ENTRY_CONFIGURATION,
     HEARTBEAT,
@@ -61,7 +62,6 @@ from kvnode._core.raft.types import (
     Message,
     Snapshot,
 )
-from kvnode.base.ids import Index, MemberID
 from tests.raft.cluster import Cluster, Member
 from tests.raft.memory import MemoryStorage
 from tests.raft.names import MESSAGE_NAMES

@@ -3,44 +3,24 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from types import ModuleType
-from typing import Any
 
 import pytest
 
-from kvnode._core.raft.configuration import Change
-from kvnode._core.raft.log import RaftLog
-from kvnode._core.raft.progress import Progress
-from kvnode._core.raft.ready import Ready
-from kvnode._core.raft.types import HardState, Message, Role
 from kvnode.base.ids import Index, MemberID, Term
-from kvnode.raft import election, heartbeats, membership, reads, state
+from kvnode.raft import election, heartbeats, membership, reads, replication
+from kvnode.raft.configuration import Change
+from kvnode.raft.log import RaftLog
+from kvnode.raft.progress import Progress
+from kvnode.raft.ready import Ready
 from kvnode.raft.state import Raft
+from kvnode.raft.types import HardState, Message, Role
 from tests.raft.memory import MemoryStorage
 
 Patch = pytest.MonkeyPatch
 
 
-def patch_class(patch: Patch, module: ModuleType, kind: type, **methods: Any) -> None:
-    """Replaces the compiled class `kind` in `module` with a subclass that has these methods."""
-    patch.setattr(module, kind.__name__, type(kind.__name__, (kind,), methods))
-
-
-def override(patch: Patch, name: str, method: Callable[..., Any]) -> None:
-    """Overrides a method of `Raft` that compiled code calls.
-
-    Compiled code looks a method up again only if the object's own class has changed, so this also
-    sets an attribute on every subclass.
-    """
-    patch.setattr(Raft, name, method)
-    kinds = [Raft]
-    for kind in kinds:
-        kinds += kind.__subclasses__()
-        patch.setattr(kind, "changed", name, raising=False)
-
-
 def responses_sent_before_the_sync(patch: Patch) -> None:
-    override(patch, "send_after_persist", lambda r, message: r.messages.append(message))
+    patch.setattr(Raft, "send_after_persist", lambda r, message: r.messages.append(message))
 
 
 def applied_before_durable(patch: Patch) -> None:
@@ -53,23 +33,23 @@ def applied_before_durable(patch: Patch) -> None:
         log.persisted = durable
         return span
 
-    patch_class(patch, state, RaftLog, take_appliable=take)
+    patch.setattr(RaftLog, "take_appliable", take)
 
 
 def old_term_committed(patch: Patch) -> None:
     def maybe_commit(r: Raft) -> None:
         r.term_first_index = Index(0)
         while r.role == Role.LEADER:
-            index = r.log.persisted if r.sole else r.reached(r.configuration.voters)
+            index = replication.durable_on_quorum(r)
             if index <= r.log.committed:
                 return
-            r.commit_to(index)
+            replication.commit_to(r, index)
 
-    override(patch, "maybe_commit", maybe_commit)
+    patch.setattr(replication, "maybe_commit", maybe_commit)
 
 
 def vote_for_an_older_log(patch: Patch) -> None:
-    patch_class(patch, state, RaftLog, is_up_to_date=lambda log, index, term: True)
+    patch.setattr(RaftLog, "is_up_to_date", lambda log, index, term: True)
 
 
 def two_votes_per_term(patch: Patch) -> None:
@@ -108,7 +88,7 @@ def conflict_not_truncated(patch: Patch) -> None:
         if new:
             original(log, new)
 
-    patch_class(patch, state, RaftLog, append_from=append_from)
+    patch.setattr(RaftLog, "append_from", append_from)
 
 
 def two_changes_in_flight(patch: Patch) -> None:
@@ -157,7 +137,7 @@ def votes_requested_before_the_sync(patch: Patch) -> None:
 
 
 def own_write_counted_before_the_sync(patch: Patch) -> None:
-    original = Raft.maybe_commit
+    original = replication.maybe_commit
 
     def maybe_commit(r: Raft) -> None:
         durable = r.log.persisted
@@ -165,7 +145,7 @@ def own_write_counted_before_the_sync(patch: Patch) -> None:
         original(r)
         r.log.persisted = durable
 
-    override(patch, "maybe_commit", maybe_commit)
+    patch.setattr(replication, "maybe_commit", maybe_commit)
 
 
 def read_uses_an_older_round(patch: Patch) -> None:
@@ -183,7 +163,7 @@ def stale_write_acknowledged(patch: Patch) -> None:
         log.handed = min(log.handed, last)
         log.persisted = min(log.persisted, last)
 
-    patch_class(patch, state, RaftLog, lower_marks=lower)
+    patch.setattr(RaftLog, "lower_marks", lower)
 
 
 def configuration_lost_on_restart(patch: Patch) -> None:
@@ -198,7 +178,7 @@ def configuration_lost_on_restart(patch: Patch) -> None:
 
 
 def lost_append_never_sent_again(patch: Patch) -> None:
-    patch_class(patch, state, Progress, maybe_decrease=lambda progress, rejected, probe_at: False)
+    patch.setattr(Progress, "maybe_decrease", lambda progress, rejected, probe_at: False)
 
 
 def heartbeat_commits_by_index_alone(patch: Patch) -> None:
@@ -206,7 +186,7 @@ def heartbeat_commits_by_index_alone(patch: Patch) -> None:
 
     def on_heartbeat(r: Raft, message: Message) -> None:
         if r.log.committed < message.commit <= r.log.last_index:
-            r.commit_to(message.commit)
+            replication.commit_to(r, message.commit)
         original(r, message)
 
     patch.setattr(heartbeats, "on_heartbeat", on_heartbeat)

@@ -8,9 +8,10 @@ from random import Random
 from hypothesis import given
 from hypothesis import strategies as st
 
-from kvnode._core.raft.codec import decode_message, encode_message
-from kvnode._core.raft.configuration import Configuration
-from kvnode._core.raft.types import (
+from kvnode.base.ids import Index, MemberID, Term
+from kvnode.raft.codec import decode_message, encode_message
+from kvnode.raft.configuration import Configuration
+from kvnode.raft.types import (
     APPEND,
     HEARTBEAT,
     MESSAGE_TYPES,
@@ -19,7 +20,6 @@ from kvnode._core.raft.types import (
     Message,
     Snapshot,
 )
-from kvnode.base.ids import Index, MemberID, Term
 from tests.fuzz import fuzz_raft_message
 
 ONE, TWO = MemberID(1), MemberID(2)

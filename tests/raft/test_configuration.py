@@ -9,7 +9,9 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from kvnode._core.raft.configuration import (
+from kvnode.base.errors import DecodeError
+from kvnode.base.ids import MemberID
+from kvnode.raft.configuration import (
     EMPTY,
     Change,
     ChangeType,
@@ -23,9 +25,7 @@ from kvnode._core.raft.configuration import (
     encode_configuration,
     first_change,
 )
-from kvnode._core.raft.errors import ConfigurationRefusedError
-from kvnode.base.errors import DecodeError
-from kvnode.base.ids import MemberID
+from kvnode.raft.errors import ConfigurationRefusedError
 from kvnode.raft.quorum import VoteResult, majority_value, tally
 from tests.fuzz import fuzz_configuration
 
@@ -86,7 +86,7 @@ def test_golden_bytes() -> None:
 @given(st.sets(st.integers(1, 6), min_size=1), st.lists(st.integers(0, 9), min_size=7, max_size=7))
 def test_majority_value_by_counting(members: set[int], values: list[int]) -> None:
     voters = ids(*sorted(members))
-    reached = majority_value(voters, lambda member: values[member])
+    reached = majority_value([values[member] for member in voters])
     assert sum(values[m] >= reached for m in voters) > len(voters) // 2
     assert sum(values[m] > reached for m in voters) <= len(voters) // 2
 

@@ -6,11 +6,13 @@ from random import Random
 
 import pytest
 
-from kvnode._core.raft.config import NodeConfig
-from kvnode._core.raft.configuration import Change, ChangeType, Configuration
-from kvnode._core.raft.errors import LogLostError, NotLeaderError, OverloadedError
-from kvnode._core.raft.ready import Ready
-from kvnode._core.raft.types import (
+from kvnode.base.ids import Index, MemberID, Term
+from kvnode.raft.config import NodeConfig
+from kvnode.raft.configuration import Change, ChangeType, Configuration
+from kvnode.raft.errors import LogLostError, NotLeaderError, OverloadedError
+from kvnode.raft.node import Node
+from kvnode.raft.ready import Ready
+from kvnode.raft.types import (
     ENTRY_CONFIGURATION,
     NO_MEMBER,
     Entry,
@@ -19,8 +21,6 @@ from kvnode._core.raft.types import (
     Role,
     Span,
 )
-from kvnode.base.ids import Index, MemberID, Term
-from kvnode.raft.node import Node
 from tests.raft.memory import MemoryStorage
 
 ONE = MemberID(1)

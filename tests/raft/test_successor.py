@@ -6,9 +6,9 @@ from collections.abc import Callable
 
 import pytest
 
-from kvnode._core.raft.types import TIMEOUT_NOW
 from kvnode.base.ids import MemberID
 from kvnode.raft.node import Node
+from kvnode.raft.types import TIMEOUT_NOW
 from tests.raft.cluster import Cluster
 
 LAGGING, AHEAD = MemberID(2), MemberID(3)

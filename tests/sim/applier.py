@@ -12,13 +12,13 @@ from collections.abc import Callable
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
-from kvnode._core.raft.types import Entry
 from kvnode._core.state.machine import Machine
 from kvnode._core.storage.store import Store
 from kvnode.base import failpoint
 from kvnode.base.ids import Index, Term
 from kvnode.net.frames import ENTRY, split_entries
 from kvnode.net.link import GONE, Message, Peer
+from kvnode.raft.types import Entry
 from kvnode.server.applier import quarantine
 from kvnode.server.applier.applier import Applier
 from kvnode.server.process import EXIT_AGAIN

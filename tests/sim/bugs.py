@@ -22,12 +22,6 @@ import pytest
 
 from kvnode._core.admission.admission import Admission
 from kvnode._core.auth import users as auth
-from kvnode._core.consensus.applier_link import ApplierLink
-from kvnode._core.consensus.entry_path import EntryPath
-from kvnode._core.raft.configuration import ConfigurationChange
-from kvnode._core.raft.log import RaftLog
-from kvnode._core.raft.ready import Ready
-from kvnode._core.raft.types import Message, Role, Snapshot
 from kvnode._core.shared.counters import COMMIT, SOLE
 from kvnode._core.storage.memtable import Memtable
 from kvnode._core.storage.store_txn import TREE_AUTH, TREE_META, TREE_SESSIONS, StoreError
@@ -37,14 +31,20 @@ from kvnode.net.frames import BarrierOk, Frame, ReadBarrier
 from kvnode.net.link import Message as LinkMessage
 from kvnode.net.peer_frames import Chunk, Started, is_older_copy
 from kvnode.net.senders import Senders
-from kvnode.raft import election, reads, state
+from kvnode.raft import election, reads, replication
+from kvnode.raft.configuration import ConfigurationChange
+from kvnode.raft.log import RaftLog
 from kvnode.raft.node import Node
+from kvnode.raft.ready import Ready
 from kvnode.raft.state import Raft
+from kvnode.raft.types import Message, Role, Snapshot
 from kvnode.server.applier.applier import Applier
 from kvnode.server.applier.open_state import OpenState
 from kvnode.server.applier.pending import Entry
-from kvnode.server.consensus import consensus, starts
+from kvnode.server.consensus import starts
+from kvnode.server.consensus.applier_link import ApplierLink
 from kvnode.server.consensus.consensus import Consensus
+from kvnode.server.consensus.entry_path import EntryPath
 from kvnode.server.consensus.snapshot_transfer import Outcome, Receiver, Response, Sender
 from kvnode.server.consensus.snapshots import SnapshotTransfers
 from kvnode.server.gateway import gateway
@@ -56,7 +56,6 @@ from kvnode.storage.flusher import Flusher
 from kvnode.storage.log.log import Log
 from kvnode.storage.table_registry import TableRegistry
 from tests.raft import seeded_bugs as raft_bugs
-from tests.raft.seeded_bugs import override, patch_class
 from tests.sim import databases, faults, readers
 from tests.sim.simulation import Simulation
 from tests.sim.world import SECOND
@@ -81,7 +80,8 @@ def term_not_persisted(patch: Patch) -> None:
 
 
 def applied_before_commit(patch: Patch) -> None:
-    patch_class(patch, consensus, ApplierLink, feed=lambda link, log, committed: ApplierLink.feed(
+    original = ApplierLink.feed
+    patch.setattr(ApplierLink, "feed", lambda link, log, committed: original(
         link, log, log.durable_index))
 
 
@@ -128,27 +128,30 @@ def window_switched_off(patch: Patch) -> None:
 
 def replaced_entry_applied(patch: Patch) -> None:
     """Entries sent early to the applier still count as sent after they have been replaced."""
+    original = ApplierLink.rewind
 
     def rewind(link: ApplierLink, first: int) -> None:
         sent = link.sent_index
-        ApplierLink.rewind(link, first)
+        original(link, first)
         link.sent_index = sent
 
-    patch_class(patch, consensus, ApplierLink, rewind=rewind)
+    patch.setattr(ApplierLink, "rewind", rewind)
 
 
 def new_applier_treated_as_previous(patch: Patch) -> None:
     """A new applier does not get the entries that the previous one received but never applied."""
+    original = ApplierLink.resume_after
 
     def resume_after(link: ApplierLink, index: int) -> None:
-        ApplierLink.resume_after(link, max(index, link.sent_index))
+        original(link, max(index, link.sent_index))
 
-    patch_class(patch, consensus, ApplierLink, resume_after=resume_after)
+    patch.setattr(ApplierLink, "resume_after", resume_after)
 
 
 def commit_index_too_high(patch: Patch) -> None:
     """A small entry is sent to the applier as committed while it is still being synced."""
-    patch_class(patch, consensus, ApplierLink, feed=lambda link, log, committed: ApplierLink.feed(
+    original = ApplierLink.feed
+    patch.setattr(ApplierLink, "feed", lambda link, log, committed: original(
         link, log, log.last_index if link.deferred else committed))
 
 
@@ -162,17 +165,14 @@ def ignore_quarantine_in(name: str, module: object) -> Callable[[Patch], None]:
             r.withheld = withheld
             return result
 
-        if module is Raft:
-            override(patch, name, trusting)
-        else:
-            patch.setattr(module, name, trusting)
+        patch.setattr(module, name, trusting)
 
     return bug
 
 
 quarantined_votes = ignore_quarantine_in("on_vote_request", election)
 quarantined_votes.__name__ = "quarantined_votes"
-quarantined_acknowledges = ignore_quarantine_in("on_append", Raft)
+quarantined_acknowledges = ignore_quarantine_in("on_append", replication)
 quarantined_acknowledges.__name__ = "quarantined_acknowledges"
 quarantined_leads = ignore_quarantine_in("promotable", Raft)
 quarantined_leads.__name__ = "quarantined_leads"
@@ -380,8 +380,8 @@ def half_an_entry_flushed(patch: Patch) -> None:
 def commit_index_ahead_of_the_log(patch: Patch) -> None:
     """A follower commits its whole log, including entries not known to match the leader's."""
     original = RaftLog.commit_to
-    patch_class(patch, state, RaftLog,
-           commit_to=lambda log, index: original(log, Index(max(index, log.last_index))))
+    patch.setattr(RaftLog, "commit_to",
+                  lambda log, index: original(log, Index(max(index, log.last_index))))
 
 
 def acknowledged_before_the_sync(patch: Patch) -> None:
@@ -392,12 +392,12 @@ def acknowledged_before_the_sync(patch: Patch) -> None:
         entries.send(ready.messages_after_persist)
         original(entries, ready, small)
 
-    patch_class(patch, consensus, EntryPath, write=write)
+    patch.setattr(EntryPath, "write", write)
 
 
 def fed_while_a_snapshot_is_saved(patch: Patch) -> None:
     """The applier receives the entries after a snapshot before it receives INSTALL."""
-    patch_class(patch, consensus, ApplierLink, can_feed=lambda link: link.peer is not None)
+    patch.setattr(ApplierLink, "can_feed", lambda link: link.peer is not None)
 
 
 def barrier_without_a_round(patch: Patch) -> None:
@@ -447,8 +447,11 @@ def users_forgotten_in_a_snapshot(patch: Patch) -> None:
 
 def read_allowed_after_revocation(patch: Patch) -> None:
     """A gateway keeps the permissions that it has cached when they change."""
-    patch_class(patch, gateway, Admission, use_snapshot=lambda admission, reader: (
-        0 if admission.on else Admission.use_snapshot(admission, reader)))
+    class Lenient(Admission):
+        def use_snapshot(self, reader: Any) -> int:
+            return 0 if self.on else super().use_snapshot(reader)
+
+    patch.setattr(gateway, "Admission", Lenient)
 
 
 def aim(seconds: int, *kinds: str, **options: object) -> dict[str, Any]:

@@ -18,10 +18,19 @@ from __future__ import annotations
 from collections import Counter, defaultdict
 from typing import TYPE_CHECKING, Any
 
-from kvnode._core.raft.codec import encode_message
-from kvnode._core.raft.configuration import decode_change
-from kvnode._core.raft.ready import Ready
-from kvnode._core.raft.types import (
+from kvnode._core.state.machine import Machine
+from kvnode.base.codes import USER_NODE, Code, Kind
+from kvnode.base.ids import MemberID
+from kvnode.base.limits import REQUEST_WORK_MAX
+from kvnode.net.members import decode_members
+from kvnode.net.peer_frames import Started, starts_of
+from kvnode.proto import kvnodepb_pb2 as kvnodepb
+from kvnode.proto import rpc_pb2 as pb
+from kvnode.raft.codec import encode_message
+from kvnode.raft.configuration import decode_change
+from kvnode.raft.quorum import VoteResult, tally
+from kvnode.raft.ready import Ready
+from kvnode.raft.types import (
     APPEND_RESPONSE,
     CONTEXT_TRANSFER,
     ENTRY_CONFIGURATION,
@@ -34,15 +43,6 @@ from kvnode._core.raft.types import (
     Message,
     Role,
 )
-from kvnode._core.state.machine import Machine
-from kvnode.base.codes import USER_NODE, Code, Kind
-from kvnode.base.ids import MemberID
-from kvnode.base.limits import REQUEST_WORK_MAX
-from kvnode.net.members import decode_members
-from kvnode.net.peer_frames import Started, starts_of
-from kvnode.proto import kvnodepb_pb2 as kvnodepb
-from kvnode.proto import rpc_pb2 as pb
-from kvnode.raft.quorum import VoteResult, tally
 from tests.ext.codec_probe import parse_batch
 from tests.oracle.mvcc import Refused
 from tests.oracle.requests import (

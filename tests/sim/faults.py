@@ -8,10 +8,10 @@ from functools import partial
 from random import Random
 from typing import TYPE_CHECKING
 
-from kvnode._core.raft.configuration import Change, ChangeType, Configuration
-from kvnode._core.raft.errors import ProposalRefusedError
 from kvnode.base.ids import MemberID
 from kvnode.net.frames import Defrag, Frame
+from kvnode.raft.configuration import Change, ChangeType, Configuration
+from kvnode.raft.errors import ProposalRefusedError
 from tests.sim.readers import TABLE_POINTS
 from tests.sim.traps import Traps
 from tests.sim.world import MS, SECOND

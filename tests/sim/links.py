@@ -9,12 +9,12 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING
 
-from kvnode._core.net.peer_header import Header, Incoming, decode_header
-from kvnode._core.raft.codec import decode_message
 from kvnode.base.ids import MemberID
 from kvnode.net.link import GONE, Message, Peer
 from kvnode.net.peer_frames import PeerFrame, StartAccepted
+from kvnode.net.peer_header import Header, Incoming, decode_header
 from kvnode.net.senders import Refusal, Senders
+from kvnode.raft.codec import decode_message
 
 if TYPE_CHECKING:
     from tests.sim.loop import Loop

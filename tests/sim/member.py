@@ -15,8 +15,6 @@ from contextlib import ExitStack
 from random import Random
 from typing import TYPE_CHECKING
 
-from kvnode._core.raft.errors import LogLostError
-from kvnode._core.raft.ready import Ready
 from kvnode._core.shared.counters import SharedCounters
 from kvnode._core.state.machine import Machine
 from kvnode._core.storage.layered_store import LayeredStore
@@ -27,7 +25,9 @@ from kvnode.base.ids import MemberID
 from kvnode.base.system_calls import memfd_create
 from kvnode.net.frames import Hello
 from kvnode.net.peer_frames import START_BYTES, incarnation_after
+from kvnode.raft.errors import LogLostError
 from kvnode.raft.node import Node
+from kvnode.raft.ready import Ready
 from kvnode.server.consensus.consensus import Consensus, create_consensus
 from kvnode.server.process import EXIT_REMOVED, Founder, Layout, Start
 from kvnode.storage.log.log import Log
@@ -274,7 +274,7 @@ class Member:
         consensus.entries.small_bytes = self.sim.small_bytes
         consensus.applier.backlog_max = BACKLOG_BYTES
         consensus.snapshots.chunk_bytes = CHUNK_BYTES
-        kept = consensus.kept
+        kept = consensus.retention
         kept.tail_bytes = self.sim.world.random.choice([0, LOG_KEPT_BYTES])
         kept.lagging_bytes = kept.kept_bytes = 2 * LOG_KEPT_BYTES
         kept.mark_bytes = LOG_KEPT_BYTES // 8

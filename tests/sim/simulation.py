@@ -12,10 +12,10 @@ from collections import Counter
 from collections.abc import Collection
 from dataclasses import dataclass
 
-from kvnode._core.raft.configuration import Configuration
-from kvnode._core.raft.types import Role
 from kvnode.base.ids import MemberID
+from kvnode.raft.configuration import Configuration
 from kvnode.raft.quorum import VoteResult, tally
+from kvnode.raft.types import Role
 from kvnode.storage.flusher import Policy
 from tests.oracle.requests import UserChange
 from tests.sim.checks import Checks

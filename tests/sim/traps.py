@@ -11,11 +11,11 @@ from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING
 
-from kvnode._core.raft.configuration import Change, ChangeType
-from kvnode._core.raft.errors import ProposalRefusedError
-from kvnode._core.raft.types import Role
 from kvnode.base.ids import MemberID
 from kvnode.net.frames import Frame
+from kvnode.raft.configuration import Change, ChangeType
+from kvnode.raft.errors import ProposalRefusedError
+from kvnode.raft.types import Role
 from tests.sim.world import MS, SECOND
 
 if TYPE_CHECKING:

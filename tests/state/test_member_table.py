@@ -6,7 +6,8 @@ import random
 
 import pytest
 
-from kvnode._core.raft.configuration import (
+from kvnode.net.members import Member, encode_members
+from kvnode.raft.configuration import (
     EMPTY,
     Change,
     ChangeType,
@@ -15,8 +16,7 @@ from kvnode._core.raft.configuration import (
     apply_change,
     first_change,
 )
-from kvnode._core.raft.errors import ConfigurationRefusedError
-from kvnode.net.members import Member, encode_members
+from kvnode.raft.errors import ConfigurationRefusedError
 from kvnode.state.members import MemberTable
 
 A = Member(1, "a", ("http://a:1",), ("http://a:2",), zmq_urls=("tcp://a:3",), starts=4)

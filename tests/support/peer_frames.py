@@ -5,8 +5,8 @@ from __future__ import annotations
 import select
 import time
 
-from kvnode._core.net.peer_header import Incoming
 from kvnode.net.peer_frames import PeerFrame
+from kvnode.net.peer_header import Incoming
 from kvnode.net.peer_sockets import PeerSockets
 
 CLUSTER = 7

@@ -29,6 +29,14 @@ def core(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     return folder
 
 
+def test_cython_outside_core_must_not_import_upward(core: Path) -> None:
+    folder = core.parents[1] / "raft"
+    folder.mkdir()
+    (folder / "codec.pyx").write_text("from . import types\nfrom kvnode.server import loop\n")
+    assert checks.check_cython_layers() == [
+        "kvnode/raft/codec.pyx: must not import kvnode.server.loop"]
+
+
 @pytest.mark.parametrize("suffix", [".pyx", ".pxd", ".pyi", ".py"])
 @pytest.mark.parametrize(("text", "name"), [
     ("from kvnode.raft.node import Node", "kvnode.raft.node.Node"),

@@ -292,6 +292,13 @@ def build_batch(groups, uint8_t format=ENV_FORMAT_FIRST):
     return take_bytes(&b) + b"".join(encoded)
 
 
+def is_batch(bytes data not None):
+    """Returns whether `data` is a whole batch of well-formed groups."""
+    cdef uint32_t groups
+    cdef uint64_t requests
+    return env_check_batch(data, len(data), &groups, &requests) == ENV_ITEM
+
+
 def merge(batches):
     """Returns one batch with the groups of all `batches`, in order.
 

@@ -269,6 +269,11 @@ cdef class Encoder:
         """The file offset of the next record."""
         return self.base + self.buf.n
 
+    @property
+    def pending(self):
+        """The number of bytes that have been encoded since the last `take`."""
+        return self.buf.n
+
     cdef int put(self, int kind, int entry_type, uint64_t index, uint64_t term,
                  const uint8_t *data, size_t n) except -1:
         cdef size_t size = HEADER_BYTES + padded(n)
@@ -296,6 +301,12 @@ cdef class Encoder:
     def record(self, int kind, uint64_t index, uint64_t term, const uint8_t[::1] data not None):
         """Encode one record that is not an entry."""
         self.put(kind, 0, index, term, &data[0] if data.shape[0] else NULL, data.shape[0])
+
+    def hard_state(self, uint64_t term, uint64_t vote, uint64_t commit):
+        """Encode a HARD_STATE record, which has 8 bytes of data."""
+        cdef uint8_t data[8]
+        kv_store_u64(data, vote)
+        self.put(HARD_STATE, 0, commit, term, data, 8)
 
     cpdef Py_ssize_t entries(self, list entries, Py_ssize_t at, EntryTable table, uint32_t segment,
                              uint64_t limit, bint fresh) except -1:

@@ -88,9 +88,8 @@ from kvnode._core.state.sessions cimport (
 from kvnode._core.storage.store cimport TREE_LEASES, TREE_META
 from kvnode._core.storage.store_txn cimport ReadTxn
 
-from kvnode._core.raft.configuration import is_replacement
 from kvnode._core.shared import metrics
-from kvnode.base import limits
+from kvnode.base import codes, limits
 from kvnode.base.errors import ConfigError, CorruptionError, DiskError, NewerFormatError
 from kvnode.base.versions import FORMAT
 
@@ -278,7 +277,7 @@ cdef int apply_batch(Loop *m, const uint8_t *p, size_t n) except -1 nogil:
 
 cdef int apply_configuration(Loop *m, const uint8_t *p, size_t n) except -1 with gil:
     """After a recovery, skips the revisions that clients may have seen in writes that are lost."""
-    if is_replacement(p[:n]):
+    if n > 1 and p[1] & codes.CHANGE_REPLACES:
         m.x.w.revision += <int64_t>limits.REVISION_BUMP
         m.x.w.compacted = m.x.w.revision
         m.x.compact_dirty = True

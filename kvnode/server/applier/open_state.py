@@ -12,8 +12,6 @@ import logging
 from collections.abc import Callable
 from typing import TypeVar
 
-from kvnode._core.raft.configuration import decode_change
-from kvnode._core.raft.types import ENTRY_CONFIGURATION
 from kvnode._core.shared import metrics
 from kvnode._core.state.machine import Machine
 from kvnode._core.storage.store import Store
@@ -22,6 +20,8 @@ from kvnode.base.errors import DiskError
 from kvnode.base.failpoint import hit
 from kvnode.base.limits import KIB
 from kvnode.net.frames import ENTRY
+from kvnode.raft.configuration import decode_change
+from kvnode.raft.types import ENTRY_CONFIGURATION
 from kvnode.server.applier.pending import Entry
 from kvnode.state.debt import Debt
 from kvnode.state.members import MemberTable

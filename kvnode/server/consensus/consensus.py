@@ -1,14 +1,13 @@
 """The consensus process, which runs Raft and owns the log (`member/wal`).
 
 This module connects the helpers of this folder and dispatches frames to them. `end_turn` drives
-Raft, with the compiled steps of _core/consensus/entry_path. A single voter runs the same code as a
-cluster.
+Raft, with the steps of `entry_path`. A single voter runs the same code as a cluster.
 
 Invariants:
   1. The log is opened after the applier has reported its applied index, because recovery checks
      that all applied entries are still there (`startup`).
   2. The applier receives entries in order and without gaps, and applies only committed ones
-     (_core/consensus/applier_link).
+     (`applier_link`).
   3. If the log fails, the process exits and acknowledges nothing more.
   4. While a sync is in flight, small proposals wait for the next entry (group commit). Large ones
      do not wait.
@@ -22,14 +21,6 @@ import signal
 import sys
 from typing import cast
 
-from kvnode._core.consensus.applier_link import ApplierLink
-from kvnode._core.consensus.entry_path import EntryPath
-from kvnode._core.consensus.proposals import REMOTE, Proposal, Proposals
-from kvnode._core.net.peer_header import Incoming
-from kvnode._core.raft.codec import decode_message, encode_entries
-from kvnode._core.raft.errors import LogLostError
-from kvnode._core.raft.types import APPEND, PROPOSE, SNAPSHOT, ReadState, SoftState
-from kvnode._core.raft.types import Role as RaftRole
 from kvnode._core.shared import metrics
 from kvnode._core.shared.counters import COMMIT, CONSENSUS_LIVENESS, TERM, SharedCounters
 from kvnode.base.codes import Code
@@ -49,17 +40,24 @@ from kvnode.net.frames import (
 )
 from kvnode.net.link import GONE, Endpoint, Message, Peer
 from kvnode.net.peer_frames import PeerFrame
+from kvnode.net.peer_header import Incoming
 from kvnode.net.process_sockets import Router
+from kvnode.raft.codec import decode_message, encode_entries
+from kvnode.raft.errors import LogLostError
 from kvnode.raft.node import Node
+from kvnode.raft.types import APPEND, LEADER, PROPOSE, SNAPSHOT, ReadState, SoftState
 from kvnode.server.consensus.alarms import SpaceWatch
+from kvnode.server.consensus.applier_link import ApplierLink
 from kvnode.server.consensus.disk_monitor import DiskMonitor
+from kvnode.server.consensus.entry_path import EntryPath
 from kvnode.server.consensus.handover import Handover
 from kvnode.server.consensus.integrity import Integrity
 from kvnode.server.consensus.leasing import LEASE_FRAMES, LeaseKeeper
 from kvnode.server.consensus.liveness import LivenessWatch
-from kvnode.server.consensus.log_retention import KeptLog
+from kvnode.server.consensus.log_retention import LogRetention
 from kvnode.server.consensus.member_links import MemberLinks
 from kvnode.server.consensus.membership import Membership
+from kvnode.server.consensus.proposals import REMOTE, Proposal, Proposals
 from kvnode.server.consensus.snapshots import SnapshotTransfers
 from kvnode.server.consensus.starts import Starts
 from kvnode.server.consensus.startup import Outside, make_node, open_log, wait_for_applier
@@ -102,7 +100,7 @@ class Consensus:
         )
         self.disk = DiskMonitor(wal, outside.space(), counters, node, members, self.snapshots)
         self.liveness = LivenessWatch(config, loop, node, members)
-        self.kept = KeptLog(node, wal, members, self.snapshots, self.disk)
+        self.retention = LogRetention(node, wal, members, self.snapshots, self.disk)
         self.leases = LeaseKeeper(
             start, loop, node, counters, server, members, self.proposals, outside.read_database
         )
@@ -188,7 +186,7 @@ class Consensus:
         """Record the applier's progress, cut the log below its last flush, and check the quota."""
         self.node.on_applied(Index(applied.index))
         self.snapshots.database_bytes = applied.used_bytes
-        self.kept.cut(applied.flushed_index)
+        self.retention.cut(applied.flushed_index)
         self.space.on_report(applied.used_bytes, decode_alarms(applied.alarms))
         self.check_quota()
 
@@ -254,7 +252,7 @@ class Consensus:
         message = decode_message(frame.payload)
         if message.sender != frame.sender:
             raise DecodeError(f"it sent a message as member {message.sender:x}")
-        if message.type == PROPOSE and self.node.role == RaftRole.LEADER:
+        if message.type == PROPOSE and self.node.role == LEADER:
             for entry in message.entries:
                 self.proposals.add_forwarded(entry.data)
         elif message.type == APPEND and not self.disk.has_ample_space:
@@ -271,7 +269,7 @@ class Consensus:
     def end_turn(self) -> None:
         """Give Raft the requests of this turn, and then do the work that it returns.
 
-        Every put runs this, so it calls a Python helper only if that has work to do.
+        Every put runs this, so it calls a helper only if that has work to do.
         """
         node, entries, proposals = self.node, self.entries, self.proposals
         if self.leases.requests.open:
@@ -279,10 +277,10 @@ class Consensus:
         if self.membership.requests:
             self.membership.turn()
         if proposals.waiting and node.leader:
-            if node.role != RaftRole.LEADER:
+            if node.role != LEADER:
                 self.leases.on_role()   # a leader deposed in this turn drops its revocations first
                 entries.forward(proposals)
-            elif not entries.in_flight or proposals.bytes >= GROUP_COMMIT_BYTES:
+            elif not entries.in_flight or proposals.size >= GROUP_COMMIT_BYTES:
                 self.propose()
         self.take_readies()
         if self.snapshots.installing is not None:
@@ -307,7 +305,7 @@ class Consensus:
                 self.snapshots.save(ready.number, ready.snapshot)
             self.entries.handle(ready)
             if ready.entry_bytes and self.members.net is not None:
-                self.kept.on_appended(ready.entries[0].index, ready.entry_bytes)
+                self.retention.on_appended(ready.entries[0].index, ready.entry_bytes)
             if ready.snapshot_requests:
                 self.snapshots.want(ready.snapshot_requests)
             if ready.read_states:

@@ -14,12 +14,12 @@ from __future__ import annotations
 
 import logging
 
-from kvnode._core.consensus.proposals import REMOTE, Proposal, Proposals
 from kvnode._core.shared.counters import LOG_SHORTAGE, QUORUM_SHORTAGE, SHORTAGE, SharedCounters
 from kvnode.base.ids import MemberID
 from kvnode.net.peer_frames import DiskFull, PeerFrame
 from kvnode.raft.node import Node
 from kvnode.server.consensus.member_links import PING_SECONDS, MemberLinks, decoding
+from kvnode.server.consensus.proposals import REMOTE, Proposal, Proposals
 from kvnode.server.consensus.snapshots import SnapshotTransfers
 from kvnode.storage.disk_space import DATABASE_FULL_TEXT, DiskSpace, Shortage
 from kvnode.storage.log.log import Log
@@ -132,7 +132,7 @@ class DiskMonitor:
         Only large ones from this member's gateways are refused. The rest use the reserve, because
         a refusal can't be sent to another member's gateway.
         """
-        if self.has_ample_space and proposals.bytes <= UNCHECKED_BYTES:
+        if self.has_ample_space and proposals.size <= UNCHECKED_BYTES:
             return []
         self.check_space()
         if not self.shortage:

@@ -5,8 +5,8 @@ from __future__ import annotations
 import logging
 from collections.abc import Callable, Collection
 
-from kvnode._core.raft.types import Role
 from kvnode.raft.node import Node
+from kvnode.raft.types import Role
 from kvnode.server.loop import Loop
 
 log = logging.getLogger("consensus")

@@ -25,9 +25,6 @@ Invariants:
 import logging
 from dataclasses import astuple
 
-from kvnode._core.consensus.applier_link import ApplierLink
-from kvnode._core.consensus.proposals import Proposals
-from kvnode._core.raft.types import Role
 from kvnode._core.shared import metrics
 from kvnode._core.shared.counters import OTHERS, SharedCounters
 from kvnode.base.codes import Kind
@@ -35,10 +32,13 @@ from kvnode.base.ids import MemberID
 from kvnode.net.frames import QUARANTINED, Frame, Hello, Marks
 from kvnode.net.peer_frames import PeerFrame, Report, Verdict
 from kvnode.raft.node import Node
+from kvnode.raft.types import Role
 from kvnode.server.consensus.alarms import alarm_batch
+from kvnode.server.consensus.applier_link import ApplierLink
 from kvnode.server.consensus.handover import Handover
 from kvnode.server.consensus.hash_check import compare
 from kvnode.server.consensus.member_links import MemberLinks, decoding
+from kvnode.server.consensus.proposals import Proposals
 from kvnode.server.consensus.snapshots import SnapshotTransfers
 from kvnode.server.loop import Loop
 

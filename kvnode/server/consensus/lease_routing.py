@@ -13,14 +13,14 @@ Invariants:
 from collections.abc import Callable
 from dataclasses import dataclass
 
-from kvnode._core.net.peer_header import Incoming
-from kvnode._core.raft.types import Role
 from kvnode.base.errors import DecodeError
 from kvnode.base.limits import LEASE_REQUESTS_BYTES_MAX
 from kvnode.net.frames import Frame, LeaseAnswer, LeaseQuery
 from kvnode.net.link import Endpoint, Peer
 from kvnode.net.peer_frames import Forwarded, PeerFrame
+from kvnode.net.peer_header import Incoming
 from kvnode.raft.node import Node
+from kvnode.raft.types import Role
 from kvnode.server.consensus.member_links import MemberLinks
 
 ANSWER_FRAMES: dict[int, Frame] = {

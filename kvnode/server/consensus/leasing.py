@@ -25,15 +25,15 @@ import logging
 from collections.abc import Callable
 from typing import TYPE_CHECKING
 
-from kvnode._core.consensus.proposals import Proposals
-from kvnode._core.raft.types import Role
 from kvnode._core.shared import counters as slots
 from kvnode._core.shared.counters import APPLIED, GATEWAY_LIVENESS, LEASES, SharedCounters
 from kvnode.net.frames import Frame, LeaseAnswer, LeaseChanges, LeaseQuery
 from kvnode.net.link import Endpoint, Peer
 from kvnode.raft.node import Node
+from kvnode.raft.types import Role
 from kvnode.server.consensus.lease_routing import ANSWER_FRAMES, LeaseRequest, LeaseRequests
 from kvnode.server.consensus.member_links import MemberLinks
+from kvnode.server.consensus.proposals import Proposals
 from kvnode.server.loop import Loop
 from kvnode.server.process import Start
 from kvnode.state.lessor import CHECKPOINT_SECONDS, Lessor, Work

@@ -11,13 +11,13 @@ from __future__ import annotations
 
 import logging
 
-from kvnode._core.consensus.applier_link import ApplierLink
-from kvnode._core.raft.types import Role
 from kvnode._core.shared import metrics
 from kvnode._core.shared.counters import APPLIED, APPLIER_LIVENESS, SharedCounters
 from kvnode.base.config import Config
 from kvnode.base.ids import MemberID
 from kvnode.raft.node import Node
+from kvnode.raft.types import Role
+from kvnode.server.consensus.applier_link import ApplierLink
 from kvnode.server.consensus.member_links import MemberLinks
 from kvnode.server.loop import Loop
 

@@ -22,7 +22,7 @@ LAGGING_BYTES = 512 * MIB       # the most that a leader keeps for lagging follo
 MARK_BYTES = 4 * MIB
 
 
-class KeptLog:
+class LogRetention:
     """Maps bytes to indexes approximately, with one mark every `mark_bytes`."""
 
     def __init__(

@@ -12,10 +12,11 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping, Sequence
 from typing import TYPE_CHECKING, TypeVar
 
-from kvnode._core.net.peer_header import Incoming
-from kvnode._core.net.peer_links import deliver
+from kvnode._core.shared import connection_errors
+from kvnode.base.errors import PeerError
 from kvnode.base.ids import MemberID
 from kvnode.net.peer_frames import PeerFrame
+from kvnode.net.peer_header import Incoming
 from kvnode.server.loop import Loop
 
 if TYPE_CHECKING:
@@ -74,7 +75,15 @@ class MemberLinks:
     def receive(self) -> None:
         """Dispatch the received frames, and report the members that have exited."""
         assert self.net is not None
-        deliver(self.net.receive(), self.last_seen, self.loop.now, self.handlers)
+        for frame in self.net.receive():
+            if frame.sender in self.last_seen:      # anyone can invent senders
+                self.last_seen[frame.sender] = self.loop.now
+            if (handler := self.handlers.get(frame.kind)) is not None:
+                try:
+                    handler(frame)
+                except PeerError as error:
+                    text = f"a frame of member {frame.sender:x}: {error}"
+                    connection_errors.report(PeerError(text))
         while self.net.gone:
             self.on_gone(MemberID(self.net.gone.pop()))
 

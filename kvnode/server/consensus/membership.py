@@ -27,14 +27,6 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from functools import partial
 
-from kvnode._core.net.peer_header import Incoming
-from kvnode._core.raft.configuration import Change, ChangeType, ConfigurationChange, apply_change
-from kvnode._core.raft.errors import (
-    ConfigurationRefusedError,
-    LearnerNotReadyError,
-    ProposalRefusedError,
-)
-from kvnode._core.raft.types import Role
 from kvnode._core.shared import metrics
 from kvnode.base import versions
 from kvnode.base.codes import Code
@@ -47,8 +39,16 @@ from kvnode.net.frames import ChangeMember, Frame, MemberChanged, Members
 from kvnode.net.link import Endpoint, Peer
 from kvnode.net.members import Member, MemberOp, encode_members
 from kvnode.net.peer_frames import PeerFrame, later_start
+from kvnode.net.peer_header import Incoming
 from kvnode.net.senders import WAS_REMOVED, older_copy_text
+from kvnode.raft.configuration import Change, ChangeType, ConfigurationChange, apply_change
+from kvnode.raft.errors import (
+    ConfigurationRefusedError,
+    LearnerNotReadyError,
+    ProposalRefusedError,
+)
 from kvnode.raft.node import Node
+from kvnode.raft.types import Role
 from kvnode.server.consensus.member_links import MemberLinks
 from kvnode.server.consensus.starts import Starts
 from kvnode.server.identity import UNUSABLE

@@ -23,10 +23,6 @@ from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, cast
 
-from kvnode._core.consensus.applier_link import ApplierLink
-from kvnode._core.raft.configuration import encode_configuration
-from kvnode._core.raft.errors import CompactedError
-from kvnode._core.raft.types import Message, Role, Snapshot
 from kvnode._core.shared import connection_errors, metrics
 from kvnode._core.shared.counters import APPLIED, SharedCounters
 from kvnode._core.shared.meters import Counter, Gauge, Histogram, peer_series
@@ -37,7 +33,11 @@ from kvnode.base.ids import Index, MemberID
 from kvnode.base.limits import SNAPSHOT_CHUNK_BYTES, SNAPSHOT_FILES_MAX
 from kvnode.net.frames import Frame, Install, SnapshotMade, SnapshotMake
 from kvnode.net.peer_frames import Chunk, ChunkAck, PeerFrame
+from kvnode.raft.configuration import encode_configuration
+from kvnode.raft.errors import CompactedError
 from kvnode.raft.node import Node
+from kvnode.raft.types import Message, Role, Snapshot
+from kvnode.server.consensus.applier_link import ApplierLink
 from kvnode.server.consensus.member_links import MemberLinks, decoding
 from kvnode.server.consensus.snapshot_transfer import (
     SETBACKS_MAX,

@@ -26,9 +26,9 @@ from collections.abc import Callable, Mapping
 from functools import partial
 from pathlib import Path
 
-from kvnode._core.net.peer_header import Incoming
 from kvnode.base.errors import DiskError
 from kvnode.net.peer_frames import PeerFrame, StartAccepted, Started, later_start
+from kvnode.net.peer_header import Incoming
 from kvnode.net.senders import older_copy_text
 from kvnode.raft.node import Node
 from kvnode.server.consensus.member_links import MemberLinks, decoding

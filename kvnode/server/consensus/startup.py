@@ -11,14 +11,6 @@ import random
 from collections.abc import Callable
 from pathlib import Path
 
-from kvnode._core.raft.config import NodeConfig
-from kvnode._core.raft.configuration import (
-    Configuration,
-    decode_configuration,
-    encode_configuration,
-)
-from kvnode._core.raft.errors import CompactedError
-from kvnode._core.raft.types import Entry, HardState
 from kvnode._core.storage.layered_store import LayeredStore
 from kvnode.base.clock import random_u64
 from kvnode.base.errors import CorruptionError
@@ -28,7 +20,15 @@ from kvnode.net.frames import QUARANTINED, Frame, Hello, Role
 from kvnode.net.link import Endpoint, Message
 from kvnode.net.peer_endpoints import PeerEndpoints
 from kvnode.net.peer_sockets import PeerSockets
+from kvnode.raft.config import NodeConfig
+from kvnode.raft.configuration import (
+    Configuration,
+    decode_configuration,
+    encode_configuration,
+)
+from kvnode.raft.errors import CompactedError
 from kvnode.raft.node import Node
+from kvnode.raft.types import Entry, HardState
 from kvnode.server.consensus.membership import first_table
 from kvnode.server.consensus.starts import StartFiles
 from kvnode.server.loop import Loop

@@ -27,13 +27,14 @@ Raft's rules are in raft/, and the handling of damage is in recover.py.
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
 from kvnode._core.log import log_records
-from kvnode._core.log.appender import STATE_BYTES, LogEnd
 from kvnode._core.log.log_records import (
     HEADER_BYTES,
+    Chunk,
     Encoder,
     EntryTable,
     read_entries,
@@ -41,7 +42,7 @@ from kvnode._core.log.log_records import (
 )
 from kvnode.base.errors import ConfigError
 from kvnode.base.limits import SEGMENT_BYTES_DEFAULT
-from kvnode.storage.log.disk import Disk, LogFailedError, NoSpaceError, Writer
+from kvnode.storage.log.disk import Disk, LogFailedError, NoSpaceError
 from kvnode.storage.log.recover import Scan, close_segments, repair, scan_log, write_mark
 from kvnode.storage.log.spares import Spares
 from kvnode.storage.log.state import (
@@ -58,25 +59,43 @@ if TYPE_CHECKING:
 
 SEGMENT_BYTES_MIN = 4096
 SMALL_WRITE_BYTES = 16384   # up to this average, zero-filled segments are worth their cost
+STATE_BYTES = 1024                  # kept free after an entry for a few records of state
+_OVERHEAD_BYTES = HEADER_BYTES + 7  # of a record, at most: its header and its padding
 
 
-class Log(LogEnd):
+@dataclass(slots=True)
+class _Written:
+    """A submitted buffer, its position, and the last index that it makes durable."""
+
+    ticket: int
+    segment: Segment
+    offset: int
+    chunk: Chunk
+    last: int
+
+
+class Log:
     """A member's log. Use `create` or `open` to get one."""
-
-    segments: list[Segment]
-    writer: Writer
-    spares: Spares
 
     def __init__(self, disk: Disk, path: str, scan: Scan, segment_bytes: int, spares: int) -> None:
         self._disk = disk
         self._path = path
         self._folder = disk.open_dir(path)
-        pool = Spares(disk, path, segment_bytes, spares)
-        writer = disk.writer()
-        super().__init__(scan.table, scan.segments, writer, pool, segment_bytes, scan.head_end)
+        self.spares = Spares(disk, path, segment_bytes, spares)
+        self.writer = disk.writer()
+        self.table = scan.table
+        self.segments = scan.segments       # the last one is open
+        self.segment_bytes = segment_bytes
+        self._head_end = scan.head_end      # the offset after the head record of the open segment
+        self.encoder = Encoder()
         self.encoder.begin(scan.segments[-1].seed, scan.crc, scan.end, scan.end)
-        state = self._state = scan.state
-        self.term_saved, self.vote_saved, self.commit_saved = state.term, state.vote, state.commit
+        self._in_flight: list[_Written] = []
+        self._ticket = self._done = 0       # the last ticket that was submitted, and finished
+        self.durable_index = scan.table.last
+        state = self._state = scan.state    # `_term`, `_vote` and `_commit` are newer than this
+        self._term, self._vote, self._commit = state.term, state.vote, state.commit
+        self._failed: LogFailedError | None = None
+        self.closed = False
         self.spares.maintain()
 
     @staticmethod
@@ -162,14 +181,17 @@ class Log(LogEnd):
     @property
     def state(self) -> LogState:
         """The state as saved so far, whether it is durable or not."""
-        return self._state._replace(
-            term=self.term_saved, vote=self.vote_saved, commit=self.commit_saved
-        )
+        return self._state._replace(term=self._term, vote=self._vote, commit=self._commit)
 
     @property
     def first_index(self) -> int:
         """The index of the first readable entry, or last_index + 1 if there is none."""
         return self.table.first
+
+    @property
+    def last_index(self) -> int:
+        """The index of the last saved entry, whether it is durable or not."""
+        return self.table.last
 
     def term(self, index: int) -> int | None:
         """Return the term of an entry, of first_index - 1 or of the snapshot; None if unknown."""
@@ -178,6 +200,37 @@ class Log(LogEnd):
         return self.table.term(index)
 
     # Saving
+
+    def append(self, entries: Sequence[tuple[int, int, int, bytes]]) -> None:
+        """Encode entries (index, term, type, data) with consecutive indexes.
+
+        The first index must be above the commit index and at most last_index + 1. Existing entries
+        from that index on are replaced. After NoSpaceError, no entry has been appended.
+        """
+        self._check()
+        if not entries:
+            return
+        first, listed = entries[0][0], list(entries)
+        if first <= self.table.last:
+            assert first > self._commit, f"entry {first} would replace a committed one"
+            self._lower_durable(first - 1)
+        self._reserve([len(entry[3]) for entry in listed])
+        encoder, at = self.encoder, 0
+        while True:
+            fresh = encoder.offset == self._head_end
+            number = self.segments[-1].number
+            at = encoder.entries(listed, at, self.table, number, self.segment_bytes, fresh)
+            if at == len(listed):
+                return
+            self._rotate()
+
+    def save_hard_state(self, term: int, vote: int, commit: int) -> None:
+        """Encode the term, vote and commit index. A vote counts once its ticket is completed."""
+        self._check()
+        if not self._fits(HEADER_BYTES + 8) and self._reserve([8]):
+            self._rotate()
+        self.encoder.hard_state(term, vote, commit)
+        self._term, self._vote, self._commit = term, vote, commit
 
     def save_configuration(self, configuration: bytes, index: int) -> None:
         """Encode the configuration that results from the entry at `index`."""
@@ -200,22 +253,68 @@ class Log(LogEnd):
         self.table.restart(index, term, last)
         if not kept:
             # The snapshot's index becomes durable only with this record's ticket.
-            self.lower_durable(index - 1)
+            self._lower_durable(index - 1)
         self._state, _ = decode_snapshot(body, index, term, self.state)   # as recovery would
-        self.commit_saved = self._state.commit
+        self._commit = self._state.commit
+
+    def _lower_durable(self, last: int) -> None:
+        """Stop counting earlier writes for the entries above `last`, which are being replaced."""
+        self.durable_index = min(self.durable_index, last)
+        for written in self._in_flight:
+            written.last = min(written.last, last)
+
+    # Writing
+
+    def submit(self, here: bool = False) -> int:
+        """Pass the encoded records to the writer. Return a ticket for everything saved so far.
+
+        Blocking: with `here`, the calling thread writes and syncs if nothing else is in flight.
+        """
+        self._check()
+        if self.encoder.pending:
+            segment, offset = self.segments[-1], self.encoder.offset - self.encoder.pending
+            chunk = self.encoder.take()
+            self._ticket = self.writer.submit(segment.handle, offset, chunk, HEADER_BYTES, here)
+            if segment.head_ticket is None:
+                segment.head_ticket = self._ticket
+            self._in_flight.append(_Written(self._ticket, segment, offset, chunk, self.table.last))
+        return self._ticket
+
+    def completed(self) -> int:
+        """Return the highest ticket up to which everything is durable, or raise LogFailedError.
+
+        Blocking: never.
+        """
+        self._check()
+        self._collect()
+        if self.spares.jobs:
+            self.spares.maintain()
+        return self._done
 
     def fileno(self) -> int:
         """Return a descriptor that becomes readable when a write has finished or failed."""
         return self.writer.fileno()
 
-    def fail(self) -> None:
-        """Raise the writer's error as LogFailedError, now and in every later call."""
-        assert self.writer.error is not None
-        self.failed = LogFailedError(
-            f"the log in {self._path} can't be written ({self.writer.error[1]}); nothing after "
-            f"index {self.durable_index} is durable. The node must stop: check the disk and restart"
-        )
-        raise self.failed
+    def _collect(self) -> None:
+        """Advance `durable_index` past the finished writes. Raise and remember a failure."""
+        self._done = self.writer.completed()
+        while self._in_flight and self._in_flight[0].ticket <= self._done:
+            written = self._in_flight.pop(0)
+            if written.last > self.durable_index:
+                self.durable_index = written.last
+            if written.segment is self.segments[-1]:
+                self.encoder.durable_offset = written.offset + len(written.chunk) - HEADER_BYTES
+        if (error := self.writer.error) is not None:
+            self._failed = LogFailedError(
+                f"the log in {self._path} can't be written ({error[1]}); nothing after index "
+                f"{self.durable_index} is durable. The node must stop: check the disk and restart"
+            )
+            raise self._failed
+
+    def _check(self) -> None:
+        if self._failed is not None:
+            raise self._failed
+        assert not self.closed, "the log is closed"
 
     # Reading and cutting
 
@@ -225,7 +324,7 @@ class Log(LogEnd):
         The range must be within the log. Raises CorruptionError.
         Blocking: reads from the page cache, or from the disk for old entries.
         """
-        self.check()
+        self._check()
         assert self.table.first <= lo < hi <= self.table.last + 1, (lo, hi)
         self.submit()
         out: list[tuple[int, int, int, bytes]] = []
@@ -256,7 +355,7 @@ class Log(LogEnd):
 
     def _read(self, segment: Segment, offset: int, size: int) -> Buffer:
         """Read from a segment. Bytes that are not written yet come from the buffers in flight."""
-        waiting = [f for f in self.in_flight if f.segment is segment]
+        waiting = [f for f in self._in_flight if f.segment is segment]
         written = waiting[0].offset if waiting else offset + size
         parts: list[Buffer] = []
         if offset < written:
@@ -274,7 +373,7 @@ class Log(LogEnd):
         The entry at `index` stays, so that its term is known after a restart. `index` must not be
         above the last flush. Blocking: never, because files are removed in the background.
         """
-        self.check()
+        self._check()
         assert index <= self.durable_index, "only durable entries may be cut"
         located = self.table.locate(max(index, self.table.first))
         keep = located[0] if located else self.segments[-1].number
@@ -287,17 +386,20 @@ class Log(LogEnd):
         return len(gone)
 
     def _head_durable(self, segment: Segment) -> bool:
-        return segment.head_ticket is not None and segment.head_ticket <= self.done
+        return segment.head_ticket is not None and segment.head_ticket <= self._done
 
     def room_bytes(self) -> int:
         """Return about how much can be appended without more disk space."""
         rest = max(0, self.segment_bytes - self.encoder.offset)
         return rest + self.spares.expected() * self.segment_bytes
 
-    def try_reserve(self, size: int) -> bool:
+    def reserve_space(self, size: int) -> bool:
         """Reserve space for a record of `size` bytes and some state. Return whether it worked."""
+        self._check()
+        if self._fits(size + STATE_BYTES + 2 * _OVERHEAD_BYTES):
+            return True
         try:
-            self.reserve([size, STATE_BYTES])
+            self._reserve([size, STATE_BYTES])
         except NoSpaceError:
             return False
         return True
@@ -310,10 +412,10 @@ class Log(LogEnd):
         if self.closed:
             return
         try:
-            if self.failed is None:
+            if self._failed is None:
                 self.submit()
                 self.writer.close()
-                self.collect()
+                self._collect()
                 self._disk.fdatasync(self.segments[-1].handle)
         finally:
             self.closed = True
@@ -326,17 +428,20 @@ class Log(LogEnd):
     # Segments
 
     def _record(self, kind: int, index: int, term: int, body: bytes) -> None:
-        self.check()
-        if self.reserve([len(body)]):
-            self.rotate()
+        self._check()
+        if self._reserve([len(body)]):
+            self._rotate()
         self.encoder.record(kind, index, term, body)
 
-    def reserve(self, lengths: list[int]) -> bool:
+    def _fits(self, size: int) -> bool:
+        """Return whether `size` bytes of records, plus a mark, fit into the open segment."""
+        return self.encoder.offset + size + HEADER_BYTES <= self.segment_bytes
+
+    def _reserve(self, lengths: list[int]) -> bool:
         """Reserve the new segments that these records need (invariant 7). Return False if none."""
-        offset, fresh = self.encoder.offset, self.encoder.offset == self.head_end
-        total = sum(lengths) + len(lengths) * (HEADER_BYTES + 7)
-        if offset + total + HEADER_BYTES <= self.segment_bytes:
+        if self._fits(sum(lengths) + len(lengths) * _OVERHEAD_BYTES):
             return False
+        offset, fresh = self.encoder.offset, self.encoder.offset == self._head_end
         head = record_bytes(len(encode_head(self.segments[-1], self.state, 0, 0)))
         sizes: list[int] = []
         if fresh and offset + record_bytes(lengths[0]) + HEADER_BYTES > self.segment_bytes:
@@ -353,21 +458,21 @@ class Log(LogEnd):
             self.spares.reserve(sizes)
         return bool(sizes)
 
-    def rotate(self) -> None:
+    def _rotate(self) -> None:
         """Finish the open segment, and start the next one with a head record."""
         self.submit()
         encoder = self.encoder
-        writes = self.ticket - (self.segments[-1].head_ticket or 0) + 1
+        writes = self._ticket - (self.segments[-1].head_ticket or 0) + 1
         self.spares.fills_zeros = encoder.offset <= writes * SMALL_WRITE_BYTES
         number, first = self.segments[-1].number + 1, self.table.last + 1
         segment = Segment.in_folder(self._path, number, first, self._disk.random_u32())
         spare, segment.handle = self.spares.ready.popleft()
         segment.head_ticket = None
-        self.ticket = self.writer.rename(spare, segment.path, self._folder)
+        self._ticket = self.writer.rename(spare, segment.path, self._folder)
         head = encode_head(segment, self.state, encoder.offset, self.segment_bytes)
         encoder.begin(segment.seed, encoder.crc, 0, 0)
         encoder.record(log_records.SEGMENT_HEAD, first, self.table.term(first - 1) or 0, head)
-        self.head_end = encoder.offset
+        self._head_end = encoder.offset
         self.segments.append(segment)
         self.spares.maintain()
 

@@ -11,11 +11,11 @@ from types import SimpleNamespace
 
 import pytest
 
-from kvnode._core.consensus.applier_link import ApplierLink
-from kvnode._core.raft.types import Entry
 from kvnode.base.limits import QUEUE_BYTES
 from kvnode.net.frames import Feed, Frame, split_entries
+from kvnode.raft.types import Entry
 from kvnode.server.applier.pending import Pending
+from kvnode.server.consensus.applier_link import ApplierLink
 
 
 class Harness:

@@ -12,9 +12,6 @@ from random import Random
 
 from kvnode._core.bytes.crc32c import crc32c
 from kvnode._core.codec.envelope import build_batch
-from kvnode._core.net.peer_header import Header
-from kvnode._core.raft import types as raft
-from kvnode._core.raft.codec import decode_message, encode_message
 from kvnode.api.service import RPCS
 from kvnode.base.codes import REQUESTS, USER_NODE, Kind
 from kvnode.base.errors import DecodeError
@@ -22,6 +19,9 @@ from kvnode.base.protobuf_wire import encode_fields
 from kvnode.net import frames, native, peer_frames
 from kvnode.net.members import Member, MemberOp, encode_members
 from kvnode.net.peer_frames import PeerFrame
+from kvnode.net.peer_header import Header
+from kvnode.raft import types as raft
+from kvnode.raft.codec import decode_message, encode_message
 from tests.faults.zmtp import COMMAND, GREETING, MORE, Raw, frame
 from tests.fuzz.cluster.conversation import (
     FILLER,

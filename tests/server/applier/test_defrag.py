@@ -11,9 +11,9 @@ from unittest.mock import Mock
 
 import pytest
 
-from kvnode._core.raft.codec import encode_entries
 from kvnode.base.codes import Code
 from kvnode.net.frames import SnapshotMade
+from kvnode.raft.codec import encode_entries
 from kvnode.server.applier.defrag import Defragmenter
 from kvnode.server.applier.open_state import OpenState
 from kvnode.server.applier.snapshots import SnapshotCopier

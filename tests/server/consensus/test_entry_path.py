@@ -22,7 +22,6 @@ import pytest
 import zmq
 
 from kvnode._core.codec.envelope import build_batch
-from kvnode._core.raft.types import Role as RaftRole
 from kvnode._core.shared.counters import (
     APPLIED,
     APPLIER_LIVENESS,
@@ -49,6 +48,7 @@ from kvnode.net.frames import (
 )
 from kvnode.net.peer_frames import incarnation_of
 from kvnode.net.process_sockets import Dealer, Router
+from kvnode.raft.types import Role as RaftRole
 from kvnode.server.applier.pending import Pending
 from kvnode.server.consensus import consensus
 from kvnode.server.consensus.consensus import create_consensus

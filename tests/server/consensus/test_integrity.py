@@ -7,9 +7,9 @@ from types import SimpleNamespace
 
 import pytest
 
-from kvnode._core.raft.configuration import Configuration
 from kvnode._core.shared.counters import OTHERS, SharedCounters
 from kvnode.base.ids import MemberID
+from kvnode.raft.configuration import Configuration
 from kvnode.server.consensus.integrity import Integrity
 
 

@@ -7,10 +7,10 @@ from typing import Any
 
 import pytest
 
-from kvnode._core.raft.configuration import Configuration
 from kvnode.base.ids import MemberID
+from kvnode.raft.configuration import Configuration
 from kvnode.server.consensus import log_retention
-from kvnode.server.consensus.log_retention import KeptLog
+from kvnode.server.consensus.log_retention import LogRetention
 from kvnode.server.consensus.member_links import MemberLinks
 from kvnode.server.consensus.snapshots import SILENT_SECONDS, SnapshotTransfers
 from tests.support.logs import entries, make, reopen, save
@@ -44,7 +44,7 @@ class Retention:
         monkeypatch.setattr(self.snapshots, "keep_from", lambda keep: (
             keep if self.sent_from is None else min(keep, self.sent_from)))
         self.disk: Any = SimpleNamespace(has_ample_space=True)
-        self.log = KeptLog(self.node, wal, members, self.snapshots, self.disk)
+        self.log = LogRetention(self.node, wal, members, self.snapshots, self.disk)
         self.last = 0
 
     def append(self, *sizes: int) -> None:
@@ -147,7 +147,7 @@ def test_the_log_is_cut_although_the_member_restarts_before_it_has_written_a_tai
     disk = MemDisk()
     wal, kept_entries = make(disk), []
     for _ in range(8):
-        kept = KeptLog(parts.node, wal, parts.log.members, parts.snapshots, parts.disk)
+        kept = LogRetention(parts.node, wal, parts.log.members, parts.snapshots, parts.disk)
         for _ in range(per_run):
             save(wal, entries(wal.last_index + 1, 1, size=1000))
             kept.on_appended(wal.last_index, 1000)

@@ -9,11 +9,11 @@ from unittest.mock import Mock
 
 import pytest
 
-from kvnode._core.net.peer_header import Incoming
-from kvnode._core.raft.configuration import Configuration
 from kvnode.base.config import Config
 from kvnode.base.ids import MemberID
 from kvnode.net.peer_frames import PeerFrame, incarnation_after
+from kvnode.net.peer_header import Incoming
+from kvnode.raft.configuration import Configuration
 from kvnode.server.consensus.member_links import MemberLinks
 from kvnode.server.consensus.starts import StartFiles, Starts
 from kvnode.server.process import Layout

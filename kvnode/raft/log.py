@@ -25,243 +25,242 @@ The storage decides when to compact. Reading below its `first_index` raises Comp
 
 from bisect import bisect_right
 from collections import deque
+from collections.abc import Sequence
+from dataclasses import dataclass
 
-from kvnode._core.raft.configuration import decode_change
-from kvnode._core.raft.errors import CompactedError, LogLostError
-from kvnode._core.raft.types import ENTRY_CONFIGURATION, Entry, Span
-
-cdef int CONFIGURATION = ENTRY_CONFIGURATION
-# Bypasses the constructor of a named tuple, which is slow Python code.
-cdef object new_tuple = tuple.__new__
-
-
-cdef class Mark:
-    pass
+from kvnode.base.ids import Index, MemberID, Term
+from kvnode.base.limits import MIB
+from kvnode.raft.config import LogStorage
+from kvnode.raft.configuration import ConfigurationChange, decode_change
+from kvnode.raft.errors import CompactedError, LogLostError
+from kvnode.raft.types import ENTRY_CONFIGURATION, Entry, Snapshot, Span, data_bytes
 
 
-cdef class RaftLog:
+@dataclass(slots=True)
+class Mark:
+    """A Ready that is being written, with the state that it will make durable."""
+
+    number: int
+    last: Index
+    term: Term
+    vote: MemberID
+    commit: Index
+    tick: int           # when it was handed out
+
+
+def _changes_in(entries: Sequence[Entry]) -> list[tuple[Index, ConfigurationChange]]:
+    return [(e.index, decode_change(e.data)) for e in entries if e.type == ENTRY_CONFIGURATION]
+
+
+class RaftLog:
     """The entries and their terms, and how far they are persisted, committed and applied."""
 
-    def __init__(self, storage, uint64_t snapshot_index, uint64_t snapshot_term,
-                 uint64_t committed, uint64_t applied):
-        cdef uint64_t last = max(storage.last_index, snapshot_index)
-        self.storage = storage
+    def __init__(
+        self, storage: LogStorage, snapshot_index: Index, snapshot_term: Term, committed: Index,
+        applied: Index,
+    ) -> None:
+        last = max(storage.last_index, snapshot_index)
         if max(committed, applied) > last:
             raise LogLostError(
                 f"the log ends at {last}, but {max(committed, applied)} was committed: the"
                 " data directory is old or damaged; remove the member and add it again"
             )
+        self.storage = storage
         self.last_index = self.persisted = self.handed = last
         self.last_term = snapshot_term if last == snapshot_index else storage.term(last)
-        self.run_starts = [last]
-        self.run_terms = [self.last_term]
-        self.tail = []
+        self._run_starts = [last]
+        self._run_terms = [self.last_term]
+        self.tail: list[Entry] = []
         self.tail_first = last + 1
+        self.tail_bytes = 0
         self.committed = committed
         self.handed_applying = self.applied = applied
-        self.in_flight = []
-        self.changes = deque()
-        # Find the uncommitted configuration changes.
-        lo = committed + 1
-        while lo <= self.last_index:
-            for index, _, kind, data in self.storage.entries(lo, self.last_index + 1, 1 << 20):
-                if kind == CONFIGURATION:
-                    self.changes.append((index, decode_change(data)))
-                lo = index + 1
+        self.in_flight: list[Mark] = []
+        self.snapshot: Snapshot | None = None       # accepted, but its record is not durable yet
+        self.changes: deque[tuple[Index, ConfigurationChange]] = deque()    # above `committed`
+        scanned = committed
+        while scanned < last:
+            entries = storage.entries(Index(scanned + 1), Index(last + 1), MIB)
+            self.changes += _changes_in(entries)
+            scanned = entries[-1].index
 
     # Reading.
 
-    cpdef uint64_t term(self, uint64_t index) except? 0:
+    def term(self, index: int) -> Term:
         """Return the term of the entry at `index` <= last, or raise CompactedError."""
-        if index >= <uint64_t> self.run_starts[len(self.run_starts) - 1]:
+        if index >= self._run_starts[-1]:
             assert index <= self.last_index, f"L1: no entry {index} yet"
             return self.last_term
-        if index >= <uint64_t> self.run_starts[0]:
-            return self.run_terms[<Py_ssize_t> bisect_right(self.run_starts, index) - 1]
-        return self.storage.term(index)
+        if index >= self._run_starts[0]:
+            return self._run_terms[bisect_right(self._run_starts, index) - 1]
+        return self.storage.term(Index(index))
 
-    cpdef bint matches(self, uint64_t index, uint64_t term) except -1:
+    def matches(self, index: int, term: Term) -> bool:
         """Return whether the log has an entry with this index and term."""
-        if index > self.last_index:
-            return False
         try:
-            return self.term(index) == term
+            return index <= self.last_index and self.term(index) == term
         except CompactedError:
             return False
 
-    def is_up_to_date(self, uint64_t index, uint64_t term):
+    def is_up_to_date(self, index: Index, term: Term) -> bool:
         """Return whether a candidate with this last entry is at least as up to date as this log."""
         return term > self.last_term or (term == self.last_term and index >= self.last_index)
 
-    cpdef entries(self, uint64_t lo, size_t max_bytes):
+    def entries(self, lo: int, max_bytes: int) -> Sequence[Entry]:
         """Return the entries from `lo` on, up to `max_bytes`, but at least one if there is any."""
-        cdef Py_ssize_t begin, end
-        cdef size_t size = 0
         if lo < self.tail_first:
-            return self.storage.entries(lo, self.tail_first, max_bytes)
-        begin = end = <Py_ssize_t> (lo - self.tail_first)
+            return self.storage.entries(Index(lo), Index(self.tail_first), max_bytes)
+        begin = end = lo - self.tail_first
         if max_bytes >= self.tail_bytes:
             return self.tail[begin:]
+        size = 0
         while end < len(self.tail):
-            size += <size_t> len(self.tail[end][3])
+            size += len(self.tail[end].data)
             if size > max_bytes and end > begin:
                 break
             end += 1
         return self.tail[begin:end]
 
-    def last_not_above(self, uint64_t index, uint64_t term):
+    def last_not_above(self, index: Index, term: Term) -> tuple[Index, Term]:
         """Return (index, term) of the last entry that exceeds neither `index` nor `term`.
 
         This is the last position at which the two logs can match. If the search reaches compacted
         entries, it stops there and returns term 0.
         """
-        cdef uint64_t found
         index = min(index, self.last_index)
         try:
             while index > 0:
                 found = self.term(index)
                 if found <= term:
                     return index, found
-                if index >= <uint64_t> self.run_starts[0]:
-                    index = self.run_starts[<Py_ssize_t> bisect_right(self.run_starts, index) - 1]
-                index -= 1
+                if index >= self._run_starts[0]:
+                    index = self._run_starts[bisect_right(self._run_starts, index) - 1]
+                index = Index(index - 1)
         except CompactedError:
-            return index, 0
-        return 0, 0
+            return index, Term(0)
+        return Index(0), Term(0)
 
     # Writing.
 
-    cpdef uint64_t append_own(self, uint64_t term, int kind, bytes data) except 0:
+    def append_own(self, term: Term, kind: int, data: bytes) -> Index:
         """Append a new entry on the leader and return its index."""
-        self.push(new_tuple(Entry, (self.last_index + 1, term, kind, data)))
+        self._push(Entry(Index(self.last_index + 1), term, kind, data))
         return self.last_index
 
-    cdef int push(self, entry) except -1:
-        cdef uint64_t index = (<tuple> entry)[0], term = (<tuple> entry)[1]
+    def _push(self, entry: Entry) -> None:
+        index, term, _, data = entry
         assert index == self.last_index + 1, "L1: gap"
         if term != self.last_term:
             assert term > self.last_term, "L1: terms never decrease"
-            self.run_starts.append(index)
-            self.run_terms.append(term)
+            self._run_starts.append(index)
+            self._run_terms.append(term)
             self.last_term = term
         self.tail.append(entry)
-        self.tail_bytes += <size_t> len((<tuple> entry)[3])
+        self.tail_bytes += len(data)
         self.last_index = index
-        return 0
 
-    cpdef append_from(self, entries):
+    def append_from(self, entries: Sequence[Entry]) -> None:
         """Append the leader's entries on a follower. The preceding entry must already match.
 
         Existing entries are skipped, and the first conflict truncates the log. An unreadable
         configuration change raises DecodeError and leaves the log unchanged.
         """
-        cdef size_t known = 0, count = <size_t> len(entries)
-        cdef uint64_t index = entries[0][0]
-        while known < count and self.matches(index + known, entries[known][1]):
+        known = 0
+        while self.matches(entries[known].index, entries[known].term):
             known += 1
-        if known == count:
-            return
+            if known == len(entries):
+                return
         entries = entries[known:]
-        changes = [(e[0], decode_change(e[3])) for e in entries if e[2] == CONFIGURATION]
-        if index + known <= self.last_index:
-            self.truncate(index + known)
+        changes = _changes_in(entries)
+        if entries[0].index <= self.last_index:
+            self._truncate(entries[0].index)
         for entry in entries:
-            self.push(entry)
-        self.changes.extend(changes)
+            self._push(entry)
+        self.changes += changes
 
-    def truncate(self, uint64_t index):
+    def _truncate(self, index: Index) -> None:
         """Remove the entries from `index` on."""
-        cdef uint64_t last = index - 1
         assert index > self.committed, f"L2: entry {index} is committed ({self.committed})"
-        while self.run_starts and <uint64_t> self.run_starts[len(self.run_starts) - 1] > last:
-            self.run_starts.pop()
-            self.run_terms.pop()
-        if not self.run_starts:
-            self.run_starts.append(last)
-            self.run_terms.append(self.storage.term(last))
+        last = Index(index - 1)
+        while self._run_starts and self._run_starts[-1] > last:
+            self._run_starts.pop()
+            self._run_terms.pop()
+        if not self._run_starts:
+            self._run_starts.append(last)
+            self._run_terms.append(self.storage.term(last))
         self.last_index = last
-        self.last_term = self.run_terms[len(self.run_terms) - 1]
-        if index >= self.tail_first:
-            del self.tail[index - self.tail_first :]
-            self.tail_bytes = sum([len(entry[3]) for entry in self.tail])
-        else:
-            self.clear_tail(index)
+        self.last_term = self._run_terms[-1]
+        self.tail_first = min(self.tail_first, index)
+        del self.tail[index - self.tail_first :]
+        self.tail_bytes = data_bytes(self.tail)
         self.lower_marks(last)
-        while self.changes and self.changes[len(self.changes) - 1][0] >= index:
+        while self.changes and self.changes[-1][0] >= index:
             self.changes.pop()
 
-    def clear_tail(self, uint64_t first):
-        """Empty the tail. Its next entry will have index `first`."""
-        self.tail.clear()
-        self.tail_bytes = 0
-        self.tail_first = first
-
-    cpdef lower_marks(self, uint64_t last):
+    def lower_marks(self, last: Index) -> None:
         """Stop counting earlier writes for the entries above `last`, which are replaced (L6)."""
-        cdef Mark mark
         self.handed = min(self.handed, last)
         self.persisted = min(self.persisted, last)
         for mark in self.in_flight:
             mark.last = min(mark.last, last)
 
-    def restore(self, snapshot):
+    def restore(self, snapshot: Snapshot) -> None:
         """Restart the log after a snapshot. It counts as persisted once its record is durable."""
-        cdef uint64_t index = snapshot.index
+        index = snapshot.index
         assert index > self.committed, "L4: snapshot at or below the commit index"
         self.lower_marks(self.committed)
         self.snapshot = snapshot
-        self.clear_tail(index + 1)
+        self.tail, self.tail_first, self.tail_bytes = [], index + 1, 0
         self.last_term = snapshot.term
-        self.run_starts[:] = [index]
-        self.run_terms[:] = [self.last_term]
+        self._run_starts, self._run_terms = [index], [snapshot.term]
         self.last_index = self.handed = self.committed = self.handed_applying = index
         self.changes.clear()
 
     # Marks.
 
-    cpdef commit_to(self, uint64_t index):
+    def commit_to(self, index: Index) -> None:
         """Raise the commit index."""
         assert index <= self.last_index, f"L4: commit {index} above last {self.last_index}"
-        self.committed = max(self.committed, index)
+        if index > self.committed:
+            self.committed = index
 
-    cdef list take_unhanded(self):
+    def take_unhanded(self) -> list[Entry]:
         """Hand out the entries for the next Ready."""
-        cdef list entries = self.tail[self.handed + 1 - self.tail_first :]
+        entries = self.tail[self.handed + 1 - self.tail_first :]
         self.handed = self.last_index
         return entries
 
-    cpdef take_appliable(self):
-        """Hand out the Span of entries that have become ready to apply, or return None."""
-        cdef uint64_t last = min(self.committed, self.persisted)
-        if last <= self.handed_applying:
+    def take_appliable(self) -> Span | None:
+        """Hand out the entries that have become ready to apply, if there are any."""
+        first = self.handed_applying + 1
+        last = self.committed if self.committed < self.persisted else self.persisted
+        if last < first:
             return None
-        span = new_tuple(Span, (self.handed_applying + 1, last, self.term(last)))
         self.handed_applying = last
-        return span
+        return Span(Index(first), last, self.term(last))
 
-    cdef Mark persisted_to(self, uint64_t number):
-        """Record that all Readies up to `number` are durable. Return the last mark, or None."""
-        cdef Mark mark = None
-        while self.in_flight and (<Mark> self.in_flight[0]).number <= number:
+    def persisted_to(self, number: int) -> Mark | None:
+        """Record that all Readies up to `number` are durable. Return the last of their marks."""
+        mark = None
+        while self.in_flight and self.in_flight[0].number <= number:
             mark = self.in_flight.pop(0)
         if mark is not None and mark.last > self.persisted:
             assert mark.last <= self.handed, "L3: more durable than was handed out"
             self.persisted = mark.last
-            if self.snapshot is not None and mark.last >= <uint64_t> self.snapshot.index:
+            if self.snapshot is not None and mark.last >= self.snapshot.index:
                 self.snapshot = None
         return mark
 
-    cdef int trim(self, uint64_t keep_after, size_t tail_bytes_max) except -1:
+    def trim(self, keep_after: int, tail_bytes_max: int) -> None:
         """Drop durable entries from the tail up to `keep_after`, and further if it is too large."""
-        cdef Py_ssize_t count, n = 0
-        cdef Py_ssize_t durable = <Py_ssize_t> (self.persisted + 1) - <Py_ssize_t> self.tail_first
-        count = min(durable, <Py_ssize_t> (keep_after + 1) - <Py_ssize_t> self.tail_first)
-        while n < count or (n < durable and self.tail_bytes > tail_bytes_max):
-            self.tail_bytes -= <size_t> len(self.tail[n][3])
-            n += 1
-        if n:
-            del self.tail[:n]
-            self.tail_first += n
+        count = 0
+        for index, _, _, data in self.tail:
+            if index > self.persisted or (index > keep_after and self.tail_bytes <= tail_bytes_max):
+                break
+            self.tail_bytes -= len(data)
+            count += 1
+        if count:
+            del self.tail[:count]
+            self.tail_first += count
         if self.snapshot is None:
             assert self.tail_first <= self.persisted + 1, "L3: dropped an entry that is not durable"
-        return 0

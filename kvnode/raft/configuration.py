@@ -22,7 +22,7 @@ Voter 1 and learner 2: 02 00 0100 0100 0000 0100000000000000 0200000000000000.
 Bytes of a change, version 2:
 ```
  0 u8  version = 2
- 1 u8  flags       bit0 replace
+ 1 u8  flags       bit0 replace (CHANGE_REPLACES)
  2 u16 count
  4 u32 context     length of the context in bytes
  8 count x { u8 type, 7 zero, u64 member }
@@ -36,9 +36,10 @@ import struct
 from enum import IntEnum
 from typing import Final, NamedTuple
 
-from kvnode._core.raft.errors import ConfigurationRefusedError
+from kvnode.base.codes import CHANGE_REPLACES
 from kvnode.base.errors import DecodeError
 from kvnode.base.ids import MemberID
+from kvnode.raft.errors import ConfigurationRefusedError
 
 _VERSION: Final = 2
 _HEAD: Final = struct.Struct("<BBHHH")
@@ -170,13 +171,9 @@ def decode_configuration(data: bytes) -> Configuration:
 
 def encode_change(change: ConfigurationChange) -> bytes:
     """Encode the data of an ENTRY_CONFIGURATION."""
-    head = _CHANGE_HEAD.pack(_VERSION, change.replace, len(change.changes), len(change.context))
+    flags = CHANGE_REPLACES if change.replace else 0
+    head = _CHANGE_HEAD.pack(_VERSION, flags, len(change.changes), len(change.context))
     return head + b"".join(_CHANGE.pack(*item) for item in change.changes) + change.context
-
-
-def is_replacement(data: bytes) -> bool:
-    """Return whether the data of an ENTRY_CONFIGURATION has the flag `replace`."""
-    return data[:2] == bytes((_VERSION, True))
 
 
 def decode_change(data: bytes) -> ConfigurationChange:
@@ -184,7 +181,7 @@ def decode_change(data: bytes) -> ConfigurationChange:
     if len(data) < _CHANGE_HEAD.size:
         raise DecodeError("configuration change: too short")
     version, flags, count, context_bytes = _CHANGE_HEAD.unpack_from(data)
-    if version != _VERSION or flags > 1:
+    if version != _VERSION or flags & ~CHANGE_REPLACES:
         raise DecodeError(f"configuration change: unknown version {version} or flags {flags}")
     context_at = _CHANGE_HEAD.size + _CHANGE.size * count
     if len(data) != context_at + context_bytes:

@@ -24,9 +24,9 @@ from libc.string cimport memcpy
 
 from kvnode._core.bytes.buf cimport kv_load_u32, kv_load_u64, kv_store_u32, kv_store_u64
 
-from kvnode._core.raft.configuration import decode_configuration, encode_configuration
-from kvnode._core.raft.types import ENTRY_CONFIGURATION, MESSAGE_TYPES, Entry, Message, Snapshot
 from kvnode.base.errors import DecodeError
+from kvnode.raft.configuration import decode_configuration, encode_configuration
+from kvnode.raft.types import ENTRY_CONFIGURATION, MESSAGE_TYPES, Entry, Message, Snapshot
 
 cdef enum:
     VERSION = 1

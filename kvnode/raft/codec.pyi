@@ -1,6 +1,6 @@
 from collections.abc import Sequence
 
-from kvnode._core.raft.types import Message
+from kvnode.raft.types import Message
 
 def encode_entries(entries: Sequence[tuple[int, int, int, bytes]]) -> bytes: ...
 def encode_message(message: Message) -> bytes: ...

@@ -12,78 +12,81 @@ Invariants:
  P2 The window is empty unless the state is REPLICATE.
 """
 
-STATES = ("probe", "replicate", "snapshot")
+from collections import deque
+from typing import Final
+
+from kvnode.base.ids import Index
+
+PROBE: Final = "probe"
+REPLICATE: Final = "replicate"
+SNAPSHOT: Final = "snapshot"
 
 
-cdef size_t release_up_to(list pending, uint64_t index) except? 0:
-    """Remove the leading (index, bytes) pairs up to `index`, and return the sum of their bytes."""
-    cdef size_t count = 0, total = 0
-    for last, size in pending:
-        if <uint64_t> last > index:
-            break
-        total += <size_t> size
-        count += 1
-    if count:
-        del pending[:count]
-    return total
-
-
-cdef class Progress:
+class Progress:
     """One follower as the leader sees it during one term."""
 
-    def __init__(self, uint64_t next_index, size_t window_messages_max, size_t window_bytes_max):
-        self.next = next_index
+    def __init__(self, next_index: int, window_messages_max: int, window_bytes_max: int) -> None:
+        self.match = 0                  # its log is durable and equals the leader's up to here
+        self.next = next_index          # the next entry to send
         self.state = PROBE
-        self.recent_active = True   # until it has had time to respond
-        self.window = []
+        self.paused = False             # a probe is unanswered, or the window is full
+        self.pending_snapshot = 0       # index of the snapshot being sent; 0 if not chosen yet
+        self.recent_active = True       # it has responded since the last quorum check, or is new
+        self.silent_checks = 0          # quorum checks in a row without a response
+        self.sent_commit = 0            # the last commit index sent to it
+        self.known_commit = 0           # the commit index that it has reported
+        self.acked_round = 0            # the newest read round that it has responded to
+        self.check_after = 0            # the first tick at which to look for lost entries again
+        self.window: deque[tuple[int, int]] = deque()   # unacknowledged APPENDs: last index, bytes
+        self.window_bytes = 0
         self.window_messages_max = window_messages_max
         self.window_bytes_max = window_bytes_max
 
-    cpdef bint window_full(self):
+    def window_full(self) -> bool:
         return (
-            <size_t> len(self.window) >= self.window_messages_max
+            len(self.window) >= self.window_messages_max
             or self.window_bytes >= self.window_bytes_max
         )
 
-    cdef void enter(self, int state):
+    def _enter(self, state: str) -> None:
         self.state = state
         self.pending_snapshot = 0
         self.window.clear()
         self.window_bytes = 0
         self.paused = False
 
-    cpdef become_probe(self):
+    def become_probe(self) -> None:
         # A pending snapshot may have been installed even though no response has arrived.
         self.next = max(self.match, self.pending_snapshot) + 1
         self.sent_commit = min(self.sent_commit, self.next - 1)
-        self.enter(PROBE)
+        self._enter(PROBE)
 
-    cpdef become_replicate(self):
+    def become_replicate(self) -> None:
         self.next = self.match + 1
-        self.enter(REPLICATE)
+        self._enter(REPLICATE)
 
-    def become_snapshot(self):
-        self.enter(SNAPSHOT)
+    def become_snapshot(self) -> None:
+        self._enter(SNAPSHOT)
 
-    cdef void sent(self, size_t count, uint64_t last_index, size_t size):
-        """Record an APPEND of `count` entries and `size` bytes that ends at `last_index`."""
+    def sent(self, count: int, size: int) -> None:
+        """Record an APPEND of `count` entries and `size` bytes that starts at `next`."""
         if self.state == REPLICATE and count:
-            self.next = last_index + 1
-            self.window.append((last_index, size))
+            self.next += count
+            self.window.append((self.next - 1, size))
             self.window_bytes += size
         self.paused = self.state != REPLICATE or self.window_full()
 
-    cpdef bint maybe_update(self, uint64_t index) except -1:
+    def maybe_update(self, index: int) -> bool:
         """Record that the follower's log is durable up to `index`. Return whether `match` rose."""
-        self.next = max(self.next, index + 1)
         if index <= self.match:
             return False
         self.match = index
+        if self.next <= index:      # P1
+            self.next = index + 1
         self.paused = False
-        assert self.match < self.next, "P1"
         return True
 
-    cpdef bint maybe_decrease(self, uint64_t rejected, uint64_t probe_at) except -1:
+    def maybe_decrease(self, rejected: int, probe_at: int) -> bool:
         """Go back to probing after a rejected APPEND. Return False if the rejection is stale."""
         if self.state == REPLICATE:
             if rejected <= self.match:
@@ -97,17 +100,18 @@ cdef class Progress:
         self.paused = False
         return True
 
-    cpdef acknowledged(self, uint64_t index):
+    def acknowledged(self, index: int) -> None:
         """Remove the APPENDs up to `index` from the window."""
-        self.window_bytes -= release_up_to(self.window, index)
+        while self.window and self.window[0][0] <= index:
+            self.window_bytes -= self.window.popleft()[1]
         self.paused = self.window_full()
 
-    def keep_from(self):
+    def keep_from(self) -> Index:
         """Return the oldest index that this follower still needs from the leader's log."""
-        return (self.pending_snapshot or self.match) + 1
+        return Index((self.pending_snapshot or self.match) + 1)
 
-    def __str__(self):
-        text = f"{STATES[self.state]} match={self.match} next={self.next}"
+    def __str__(self) -> str:
+        text = f"{self.state} match={self.match} next={self.next}"
         if self.paused:
             text += " paused"
         if self.state == SNAPSHOT:

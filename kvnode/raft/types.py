@@ -4,12 +4,12 @@ The numbers of message and entry types appear in the log and on the wire. Never 
 add new ones at the end.
 """
 
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from enum import IntEnum
 from typing import Final, NamedTuple
 
-from kvnode._core.raft.configuration import Configuration
 from kvnode.base.ids import Index, MemberID, Term
+from kvnode.raft.configuration import Configuration
 
 NO_MEMBER: Final = MemberID(0)
 
@@ -49,6 +49,13 @@ class Role(IntEnum):
     LEADER = 3
 
 
+# Looking a member up in its enum is slow, and the path of an entry compares roles many times.
+FOLLOWER: Final = Role.FOLLOWER
+PRE_CANDIDATE: Final = Role.PRE_CANDIDATE
+CANDIDATE: Final = Role.CANDIDATE
+LEADER: Final = Role.LEADER
+
+
 class Entry(NamedTuple):
     """One log entry. `data` is opaque unless `type` is ENTRY_CONFIGURATION."""
 
@@ -56,6 +63,14 @@ class Entry(NamedTuple):
     term: Term
     type: int
     data: bytes
+
+
+def data_bytes(entries: Iterable[Entry]) -> int:
+    """Return the total size of the entries' data."""
+    size = 0
+    for entry in entries:
+        size += len(entry.data)
+    return size
 
 
 class HardState(NamedTuple):
@@ -115,6 +130,7 @@ class Message(NamedTuple):
     VOTE, PRE_VOTE       index, log_term: the candidate's last entry; term: the election's term;
                          commit, commit_term: a committed entry
     *VOTE_RESPONSE       with reject, commit and commit_term as above
+    TIMEOUT_NOW          the receiver campaigns at once, without pre-vote (CONTEXT_TRANSFER)
     SNAPSHOT             snapshot; delivered only after its bytes have been received and verified
     PROPOSE              entries, without index and term; term is 0
     READ_INDEX           context: the sender's batch number; term is 0

@@ -7,11 +7,11 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Final, Protocol
 
-from kvnode._core.raft.configuration import EMPTY, Configuration, check
-from kvnode._core.raft.types import NO_MEMBER, Entry, HardState
 from kvnode.base.errors import ConfigError
 from kvnode.base.ids import Index, MemberID, Term
 from kvnode.base.limits import KIB, MIB
+from kvnode.raft.configuration import EMPTY, Configuration, check
+from kvnode.raft.types import NO_MEMBER, Entry, HardState
 
 _NO_INDEX: Final = Index(0)
 _NO_TERM: Final = Term(0)

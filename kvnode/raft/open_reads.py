@@ -1,10 +1,10 @@
-"""The state of reads that wait for a read index. The rules are in raft/reads."""
+"""The state of reads that wait for a read index. The rules are in `reads`."""
 
 from collections import deque
 from dataclasses import dataclass
 
-from kvnode._core.raft.types import ReadState
 from kvnode.base.ids import Index, MemberID
+from kvnode.raft.types import ReadState
 
 
 @dataclass(slots=True)

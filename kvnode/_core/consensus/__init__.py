@@ -1,1 +1,0 @@
-"""The work that consensus does for each log entry. Python: server/consensus."""

@@ -1,0 +1,53 @@
+"""Reads from many ZeroMQ sockets through one descriptor. net/peer_sockets owns the sockets."""
+
+from kvnode._core.net.event_loop cimport Poller
+from kvnode._core.net.sockets cimport EPOLLIN, EVENTS, epoll_event, epoll_wait
+from kvnode._core.net.zmq_io cimport SocketIO
+
+cdef enum:
+    RECEIVE_MAX = 512
+
+
+cdef class SocketSet(Poller):
+    """Sockets that are polled together. The owner may register other descriptors with `poll`."""
+
+    cdef dict sockets           # by descriptor
+    cdef public bint woken      # one of the other descriptors was readable; the owner clears it
+
+    def __init__(self):
+        self.sockets = {}
+
+    def add(self, SocketIO io not None) -> None:
+        """Starts to read a socket."""
+        self.sockets[io.fd] = io
+        self.poll.register(io.fd, EPOLLIN)
+
+    def remove(self, SocketIO io not None) -> None:
+        """Stops reading a socket. Call this before closing it."""
+        del self.sockets[io.fd]
+        self.poll.unregister(io.fd)
+
+    cdef bint has_pending(self) except -1:
+        for io in self.sockets.values():
+            if (<SocketIO> io).pending():
+                return True
+        return False
+
+    def read(self) -> list:
+        """Returns (socket, parts) of at most RECEIVE_MAX messages per socket. Blocking: never."""
+        cdef epoll_event events[EVENTS]
+        cdef list messages = []
+        cdef SocketIO io
+        cdef int i, _count
+        for i in range(epoll_wait(self.poll_fd, events, EVENTS, 0)):
+            if (io := self.sockets.get(events[i].data.fd)) is not None:
+                io.used = True
+            else:
+                self.woken = True
+        for io in self.sockets.values():
+            for _count in range(RECEIVE_MAX):
+                # Querying an idle socket would cost several system calls.
+                if not io.used or (parts := io.receive()) is None:
+                    break
+                messages.append((io, parts))
+        return messages

@@ -1,1 +1,0 @@
-"""Raft's value types, and the part that every entry passes through. Python: raft."""

@@ -1,0 +1,155 @@
+"""Sends log entries and the commit index to the applier, where server/applier/pending queues them.
+
+    a Ready's entries are being synced           -> `offer` may send them before they commit
+    entries commit, or a turn ends               -> `feed` sends the rest and the commit index
+    an applier connects or installs a snapshot   -> `resume_after`
+
+A small entry is *deferred*: it waits for its commit, so that one frame carries both. If another
+entry follows first, both are sent uncommitted. Entries are sent while less than `backlog_max` bytes
+are queued on the link, and less than `unapplied_max` wait in the applier, as they do while its
+memtables are full. They are read from the log whether they are durable or not.
+
+Invariants:
+ A1 Entries are sent in order without gaps. An index is sent again only if its entry was replaced or
+    the applier has restarted.
+ A2 Each commit index is sent once, and covers only entries that are committed and have been sent.
+ A3 An entry is never sent after it has been replaced.
+"""
+
+import struct
+from collections import deque
+from collections.abc import Sequence
+
+from kvnode.base.failpoint import armed, hit
+from kvnode.base.limits import MIB, QUEUE_BYTES
+from kvnode.net.frames import Frame
+from kvnode.net.link import Endpoint, Peer
+from kvnode.raft.codec import encode_entries
+from kvnode.raft.types import Entry
+from kvnode.server.loop import Loop
+from kvnode.storage.log.log import Log
+
+SEND_BYTES = 4 * MIB
+RETRY_SECONDS = 0.002
+_FEED_HEAD = struct.Struct("<QQ")       # the commit index and its term, or zeros
+Entries = Sequence[tuple[int, int, int, bytes]]
+
+
+class ApplierLink:
+    """Consensus' end of the link to the applier. It outlives restarts of the applier."""
+
+    def __init__(self, server: Endpoint, loop: Loop, unapplied_max: int = QUEUE_BYTES) -> None:
+        self._server = server
+        self._loop = loop
+        self.peer: Peer | None = None       # None while no applier is connected
+        self.quarantined = False            # this member's state can't be trusted
+        self.floor = 0                      # the applied index when the quarantine started
+        self.installing = False             # a snapshot is being logged; INSTALL must be sent first
+        self.deferred: list[Entry] = []     # the newest entries, which wait for their commit
+        self.sent_index = self.sent_commit = 0
+        self._sent_term = 0                 # of the entry at `sent_index`, or 0 if unknown
+        self._unapplied: deque[tuple[int, int]] = deque()   # frames of entries: last index, bytes
+        self._unapplied_bytes = 0
+        self._unapplied_max = unapplied_max
+        self.backlog_max = unapplied_max // 2
+
+    def send(self, kind: int, *parts: bytes) -> bool:
+        """Send one frame. Return False if no applier is connected."""
+        if self.peer is None:
+            return False
+        self._server.send(self.peer, kind, *parts)
+        return True
+
+    def resume_after(self, index: int) -> None:
+        """Record that the applier has all entries up to `index` and none after it."""
+        self.sent_index = self.sent_commit = index
+        self._sent_term = 0
+        self._unapplied.clear()
+        self._unapplied_bytes = 0
+
+    def on_applied(self, index: int) -> None:
+        """Record that the applier no longer holds the entries up to `index`."""
+        while self._unapplied and self._unapplied[0][0] <= index:
+            self._unapplied_bytes -= self._unapplied.popleft()[1]
+
+    def can_feed(self) -> bool:
+        return self.peer is not None and not (self.installing or self.quarantined)
+
+    def _has_space(self) -> bool:
+        assert self.peer is not None
+        return self.peer.backlog < self.backlog_max and self._unapplied_bytes < self._unapplied_max
+
+    def rewind(self, first: int) -> None:
+        """Forget the entries from index `first` on, because the log has replaced them."""
+        if self.deferred and first <= self.deferred[-1].index:
+            self.deferred = [entry for entry in self.deferred if entry.index < first]
+        if first <= self.sent_index:
+            self.sent_index, self._sent_term = first - 1, 0
+            while self._unapplied and first <= self._unapplied[-1][0]:
+                self._unapplied_bytes -= self._unapplied.pop()[1]
+
+    def offer(self, entries: list[Entry], small: bool) -> None:
+        """Send or defer entries that were just appended to the log."""
+        self.rewind(entries[0].index)
+        if self.deferred:
+            self._send_uncommitted(self.deferred)
+            self.deferred = []
+            self._send_uncommitted(entries)
+        elif small:
+            self.deferred = entries
+        else:
+            self._send_uncommitted(entries)
+
+    def _send_uncommitted(self, entries: list[Entry]) -> None:
+        """Send the entries if possible. Otherwise `feed` reads them from the log later."""
+        if self.can_feed() and self._has_space() and entries[0].index == self.sent_index + 1:
+            self.sent_index, self._sent_term, _, _ = entries[-1]
+            self._send_feed(0, 0, entries)
+
+    def feed(self, log: Log, committed: int) -> None:
+        """Send the entries that the applier lacks, and the index up to which it may apply."""
+        end = log.last_index
+        if self.sent_index >= end and self.sent_commit >= committed and not self.deferred:
+            return
+        if not self.can_feed():
+            self.deferred = []      # they will be read from the log
+            return
+        entries: Entries = ()
+        if deferred := self.deferred:
+            is_tail = deferred[0].index == self.sent_index + 1 and deferred[-1].index == end
+            if is_tail and committed <= self.sent_index:
+                end = self.sent_index       # they stay deferred
+            else:
+                self.deferred = []
+                if is_tail and committed >= end:
+                    entries = deferred
+        while True:
+            if not entries and self.sent_index < end and self._has_space():
+                entries = log.entries(self.sent_index + 1, end + 1, SEND_BYTES)
+            if entries:
+                self.sent_index, self._sent_term, _, _ = entries[-1]
+            commit = committed if committed < self.sent_index else self.sent_index
+            if commit > self.sent_commit:
+                self.sent_commit = commit
+                term = (self._sent_term if commit == self.sent_index else 0) or log.term(commit)
+                assert term is not None
+                self._send_feed(commit, term, entries)
+            elif entries:
+                self._send_feed(0, 0, entries)
+            else:
+                break
+            entries = ()
+        if self.sent_index < end:
+            self._loop.turn_within(RETRY_SECONDS)
+
+    def _send_feed(self, commit: int, term: int, entries: Entries) -> None:
+        assert self.peer is not None
+        if armed and term:
+            hit("commit-sending")
+        encoded = encode_entries(entries)
+        if entries:
+            self._unapplied.append((self.sent_index, len(encoded)))
+            self._unapplied_bytes += len(encoded)
+        self._server.send(self.peer, Frame.FEED, _FEED_HEAD.pack(commit, term), encoded)
+        if armed and term:
+            hit("commit-sent")
