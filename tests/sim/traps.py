@@ -161,6 +161,28 @@ class Traps:
 
         self.world.after(500 * MS, strike)
 
+    def shrink_to_one(self) -> None:
+        """A leader becomes the sole voter before it has applied what the other has acknowledged."""
+        leader = self.leader()
+        if leader is None or leader.link is None or len(leader.node.configuration.voters) != 2:
+            return
+        self.faults.count("two voters shrink to one")
+        applier = leader.link
+        applier.frozen = True
+
+        def remove() -> None:
+            if self.leader() is not leader or self.faults.ended or leader.corrupt:
+                return
+            others = [voter for voter in leader.node.configuration.voters if voter != leader.id]
+            if len(others) == 1:
+                with suppress(ProposalRefusedError):
+                    leader.node.propose_configuration(Change(ChangeType.REMOVE, others[0]))
+                leader.turn()
+                self.pin_readers(leader, SECOND)
+
+        self.world.after(300 * MS, remove)
+        self.world.after(900 * MS, applier.thaw)
+
     # --- two quorums ----------------------------------------------------------------------------
 
     def split_during_change(self) -> None:
