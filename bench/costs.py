@@ -146,7 +146,7 @@ def transactions(keys: int) -> Iterator[Case]:
     yield Case("copy a large value", [PutBatch((Put(b"big", ignore_value=True),) * 32)])
     alike = tuple(Put(LONG + b"%d" % (n * 7919 % keys)) for n in range(min(keys, 60_000)))
     yield Case(f"publish {len(alike):,} long keys with one prefix", [Publish(alike)])
-    yield Case("delete those", [Delete(b"long/", b"long0")])
+    yield Case("delete those", writing(Delete(b"long/", b"long0")))
     yield Case("put huge keys with one prefix",
                [PutBatch(tuple(Put(b"c" * limits.MIB + b"%d" % n) for n in range(8)))])
 

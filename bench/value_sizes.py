@@ -15,7 +15,7 @@ from kvnode import Client, put
 from kvnode.base.limits import MIB
 from tests.support.cluster import Cluster, EtcdCluster
 
-SIZES = (100, 256, 1000, 1500, 2100, 3000, 4200, 5000, 7000, 8192, 10_000, 20_000, 100_000)
+SIZES = (256, 1000, 2100, 3000, 4200, 5000, 7000, 8192, 10_000, 20_000)
 KEY = "/registry/pods/default/service-{:09d}"
 LOAD_BYTES = 16 * MIB
 KEYS_MAX = 20_000

@@ -11,8 +11,8 @@ flush rewrites most pages of this tree:
     varints: mod_main - create, version, value_mark, and the lease if there is one
 
 A key of up to 510 bytes is stored as it is. LMDB's limit is 511, so the *name* of a longer key is
-cut: its first 510 bytes and 0x00. The full key is read from the entry's record. If several keys have
-the same name, its value is a *link* to a *node* in TREE_TAILS, which tells them apart by their next
+cut: its first 510 bytes and 0x00. The full key is read from the entry's record. If keys share a
+name, its value is a *link* to a *node* in TREE_TAILS, which tells these keys apart by their next
 bytes. A node's names are cut in the same way, and may be links too. So the index is a trie, and the
 cost of a key is linear in its length. A cut name sorts directly after the name that equals its
 bytes, so iterating yields all keys in byte order.

@@ -17,7 +17,7 @@ The value of chunk 0:
     20 u32 kv_bytes: length of the whole KeyValue message
     24 the message as etcd marshals it; a tombstone has only key and mod_revision
 
-LMDB keeps a value of up to about 2,000 bytes in a leaf, with its neighbours. A larger one gets whole
+LMDB keeps a value of up to about 2 KB in a leaf, with its neighbours. A larger one gets whole
 pages, so 4,200 bytes would take 8,192. Such a record is therefore cut into chunks that fill whole
 pages, and a rest. The rest comes first, in up to four small chunks that share leaves. A larger rest
 gets a page too. Above 64 KiB, chunks of 16 pages are cut off first.
