@@ -15,6 +15,7 @@ from bench.servers import (
     Pair,
     Side,
     both_running,
+    cpu_row,
     filled,
     latency_row,
     ordinary_cluster,
@@ -24,10 +25,7 @@ from bench.servers import (
     take_turns,
     urls_of,
 )
-from kvnode.loadgen.objectives import parse_objectives
-from kvnode.loadgen.results import Run
-from kvnode.loadgen.runner import sweep
-from kvnode.loadgen.workload import Workload, read_workload
+from kvnode.loadgen.workload import read_workload
 from tests.support.authority import Authority
 from tests.support.node import Node
 
@@ -40,6 +38,7 @@ FAILOVER_SECONDS = 4.0
 def failover(options: Options) -> Iterator[Row]:
     """The followers get a put every 2 ms, and the longest time without a success counts."""
     pair = ordinary_cluster(options)
+    pair.compact()
 
     def gap_ms(fault: int, side: Side) -> float:
         leader = side.cluster.leader()
@@ -90,14 +89,11 @@ def tls(options: Options) -> Iterator[Row]:
 
 
 def kubernetes(options: Options) -> Iterator[Row]:
-    def workload_at(nodes: int) -> Workload:
-        return read_workload("kubernetes", nodes=nodes, duration=options.seconds)
-
-    run = Run(targets={}, cases=[])
+    """At full size there are 2,000 nodes, which both sides carry."""
+    workload = read_workload("kubernetes", nodes=options.keys // 500, duration=2 * options.seconds)
     with both_running(options, 3) as sides:
-        take_turns(1, sides, lambda side: sweep(
-            [side.sandbox], workload_at, parse_objectives("p99<100ms", []), run,
-            first=max(options.keys // 500, 100), most=options.keys // 10))
-    limits = " ".join(f"{name}: {found.limit}" for name, found in run.capacities.items())
-    yield Row("Kubernetes nodes carried at p99 < 100 ms", "nodes",
-              *([capacity.load] for capacity in run.capacities.values()), note=limits)
+        take_turns(1, sides, lambda side: side.sandbox.prepare(workload))
+        results = take_turns(options.rounds, sides, lambda side: side.run(workload))
+    for percentile in (50, 99):
+        yield latency_row(f"Requests of {workload.nodes:,} nodes", results, percentile=percentile)
+    yield cpu_row(results, workload.warm_up + workload.duration)

@@ -9,7 +9,7 @@ from pathlib import Path
 
 from bench.requests import curve
 from bench.rows import Options, Row
-from bench.servers import Pair, Side, both_running, latency_row, ordinary_cluster, row
+from bench.servers import Pair, Side, both_running, cpu_row, latency_row, ordinary_cluster
 
 IDLE_KEYS = 1000
 SETTLE_SECONDS = 3.0        # after a pause, timers are overdue
@@ -46,8 +46,7 @@ def light_load(options: Options) -> Iterator[Row]:
     for name, operation in (("Put", "put"), ("Read", "read"), ("From put to event", "watch")):
         for percentile in (50, 99):
             yield latency_row(name, results, operation, percentile)
-    yield row("CPU time per second, all members", "ms", results,
-              lambda one: one.cpu_seconds / seconds * 1000, higher=False)
+    yield cpu_row(results, seconds)
 
 
 def distant_members(options: Options) -> Iterator[Row]:

@@ -40,6 +40,8 @@ T = TypeVar("T")
 SIDES = ("baseline", "kvnode")
 PUTS = {"put": {"kind": "put"}}
 QUOTA_FLAG = f"--quota-backend-bytes={128 << 30}"
+QUIET_ETCD = ("--warning-apply-duration=1m", "--warning-unary-request-duration=1m")
+"""Under full load, etcd would otherwise spend time on a log line for most requests."""
 TIMEOUT_SECONDS = 60.0
 START_SECONDS = 1800.0
 WARM_UP_PART = 0.1
@@ -148,7 +150,7 @@ def running(
     `scheme` and `round_trip`, in seconds, are those of the connections between the members.
     """
     is_etcd = name == "baseline" and not options.other_build
-    kind, own_flags = (EtcdCluster, ()) if is_etcd else (Cluster, options.node_flags)
+    kind, own_flags = (EtcdCluster, QUIET_ETCD) if is_etcd else (Cluster, options.node_flags)
     with ExitStack() as stack:
         folder = stack.enter_context(TemporaryDirectory(dir=options.folder.parent))
         cluster = kind(Path(folder), members, QUOTA_FLAG, *flags, *own_flags, scheme=scheme)
@@ -225,6 +227,10 @@ class Pair:
         side.run(self.workload({"rewrite": {"kind": "batch", "txn_ops": 100}}, clients=50,
                                total=keys // 100 + 1, duration=0, warm_up=0), **target_changes)
 
+    def compact(self) -> None:
+        """Frees the history of earlier rows, of which the faster side has more."""
+        take_turns(1, self.sides, lambda side: side.sandbox.free_history())
+
     def turns(self, measure: Callable[[Side], T]) -> list[list[T]]:
         """Measures the sides in turns. Returns a list of results for each side."""
         return take_turns(self.options.rounds, self.sides, measure)
@@ -232,13 +238,14 @@ class Pair:
     def run(
         self, operations: dict[str, Any], native: bool = False, **fields: Any
     ) -> list[list[Metered]]:
-        """Lets the sides take turns at a workload. With `native`, kvnode is loaded over ZeroMQ."""
+        """Compacts, and lets the sides take turns. With `native`, kvnode is loaded over ZeroMQ."""
         def turn(side: Side) -> Metered:
             workload = self.workload(operations, **fields)
             if native and side.name != "etcd":
                 return side.run(workload, urls=side.cluster.endpoints.split(","))
             return side.run(workload)
 
+        self.compact()
         return self.turns(turn)
 
 
@@ -269,6 +276,12 @@ def latency_row(
     """Makes a row of a percentile of latency, which it adds to the name."""
     return row(f"{name}: p{percentile}", "ms", results,
                lambda one: one.turn.operations[operation].latency(percentile) * 1000, higher=False)
+
+
+def cpu_row(results: list[list[Metered]], seconds: float) -> Row:
+    """Makes a row of the members' CPU time, from turns that took `seconds` with their warm-up."""
+    return row("CPU time per second, all members", "ms", results,
+               lambda one: one.cpu_seconds / seconds * 1000, higher=False)
 
 
 _shared = ExitStack()
