@@ -271,8 +271,6 @@ class Config:
         False, "Let other machines reach --listen-zmq-urls without --zmq-key-file. Any of them "
         "can then read and write everything.")
     gateways: int = _own(1, "Number of gateway processes.", between(1, 64), parse_count)
-    force_read_barrier: bool = _own(
-        False, "Confirm each batch of reads with consensus, even if this member is the only voter.")
 
     listen_zmq_explicit: bool = False
     """Whether the user set --listen-zmq-urls. If so, a busy port is an error."""

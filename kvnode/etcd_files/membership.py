@@ -27,8 +27,8 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
-from kvnode._core.auth.records import fields
 from kvnode._core.bytes.crc32c import crc32c
+from kvnode._core.codec.messages import decode_fields
 from kvnode._core.etcd_files.bolt_reader import BoltReader
 from kvnode.base.errors import CallerError, CorruptionError
 from kvnode.etcd_files.buckets import decode_member, read_members
@@ -172,6 +172,6 @@ def _read_snapshot(path: Path) -> Members:
             members.removed.add(_member_of(int(name, 16)).id)
     except _MALFORMED as error:
         raise CorruptionError(f"the v2 store is malformed ({error})", str(path)) from None
-    roles = list(fields(split(snapshot[2])[1][1]))
+    roles = decode_fields(split(snapshot[2])[1][1], CorruptionError)
     members.set_roles(*([value for tag, value in roles if tag == role] for role in (1, 2)))
     return members

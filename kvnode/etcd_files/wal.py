@@ -29,8 +29,8 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import NamedTuple
 
-from kvnode._core.auth.records import fields
 from kvnode._core.bytes.crc32c import crc32c
+from kvnode._core.codec.messages import decode_fields
 from kvnode.base.errors import CorruptionError
 
 _NAME = re.compile(r"([0-9a-f]{16})-([0-9a-f]{16})\.wal")
@@ -45,7 +45,7 @@ def split(message: bytes) -> tuple[dict[int, int], dict[int, bytes]]:
     """
     numbers: dict[int, int] = defaultdict(int)
     strings: dict[int, bytes] = defaultdict(bytes)
-    for number, value in fields(message):
+    for number, value in decode_fields(message, CorruptionError):
         if isinstance(value, int):
             numbers[number] = value
         else:

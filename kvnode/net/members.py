@@ -24,8 +24,9 @@ from collections.abc import Iterable
 from enum import IntEnum
 from typing import Any, NamedTuple
 
+from kvnode._core.codec.messages import decode_fields
 from kvnode.base.errors import DecodeError
-from kvnode.base.protobuf_wire import decode_fields, encode_fields
+from kvnode.base.protobuf_wire import encode_fields
 
 _MEMBERS, _REMOVED, _FORMAT, _DOWNGRADE, _BACKUP = 1, 2, 3, 4, 5
 _MEMBER_FIELDS = (1, 2, 3, 4, 5, 1000, 1001, 1002, 1003, 1004)      # in the order of `Member`
@@ -86,7 +87,7 @@ def encode_members(
 
 def decode_table(data: bytes) -> Table:
     """The inverse of `encode_members`. Errors: DecodeError."""
-    fields = list(decode_fields(data))
+    fields = decode_fields(data)
 
     def values(number: int, kind: type) -> Any:
         return (value for found, value in fields if found == number and isinstance(value, kind))

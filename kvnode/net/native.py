@@ -21,13 +21,14 @@ library only when it inspects a response.
 from __future__ import annotations
 
 import struct
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable
 from dataclasses import dataclass, field
 from typing import Any, NamedTuple
 
+from kvnode._core.codec.messages import decode_fields
 from kvnode.base import protocol
 from kvnode.base.errors import DecodeError
-from kvnode.base.protobuf_wire import decode_fields, encode_fields
+from kvnode.base.protobuf_wire import encode_fields
 from kvnode.base.protocol import MAGIC, VERSION, Limit, Opcode
 
 __all__ = ["VERSION", "Opcode"]
@@ -51,15 +52,6 @@ class Header(NamedTuple):
     items: int
     session: int
     lowest_open: int
-
-
-class Request(NamedTuple):
-    """One item of a REQUESTS message."""
-
-    id: int
-    kind: int
-    sequence: int
-    body: bytes
 
 
 @dataclass(frozen=True)
@@ -144,29 +136,6 @@ def encode_cancel(number: int) -> bytes:
     return encode_message(Opcode.CANCEL, _U32.pack(number))
 
 
-def decode_requests(message: bytes, count: int) -> Iterator[Request]:
-    """Yields the `count` items of a REQUESTS message."""
-    at, end = HEADER_BYTES, len(message)
-    for _ in range(count):
-        if end - at < ITEM_BYTES:
-            raise DecodeError("REQUESTS ends inside an item's header")
-        number, size, kind, _, _, _, sequence = ITEM.unpack_from(message, at)
-        at += ITEM_BYTES
-        if end - at < size:
-            raise DecodeError("REQUESTS ends inside a body")
-        yield Request(number, kind, sequence, message[at : at + size])
-        at += size
-    if at != end:
-        raise DecodeError("bytes after the last request")
-
-
-def encode_responses(responses: Iterable[tuple[int, int, int, bytes]]) -> bytes:
-    """Encodes a RESPONSES message from (id, code, state, body) tuples."""
-    items = [RESPONSE.pack(number, len(body), code, state, 0, 0) + body
-             for number, code, state, body in responses]
-    return encode_message(Opcode.RESPONSES, b"".join(items), count=len(items))
-
-
 def decode_responses(message: bytes, count: int) -> list[tuple[int, int, int, bytes]]:
     """Returns (id, code, state, body) for each of the `count` items of a RESPONSES message.
 
@@ -192,22 +161,12 @@ def decode_responses(message: bytes, count: int) -> list[tuple[int, int, int, by
     return out
 
 
-def encode_error(code: int, text: str) -> bytes:
-    """Encodes ERROR, the last message of a connection."""
-    return encode_message(Opcode.ERROR, _U32.pack(code) + text.encode())
-
-
 def decode_error(message: bytes) -> tuple[int, str]:
     """Returns the code and text of an ERROR message."""
     if len(message) < HEADER_BYTES + _U32.size:
         raise DecodeError("ERROR ends inside its code")
     (code,) = _U32.unpack_from(message, HEADER_BYTES)
     return code, message[HEADER_BYTES + _U32.size :].decode("utf-8", "replace")
-
-
-def encode_credit(credit_bytes: int) -> bytes:
-    """Encodes CREDIT, a new limit on the bytes of outstanding requests."""
-    return encode_message(Opcode.CREDIT, _CREDIT.pack(credit_bytes))
 
 
 def decode_credit(message: bytes) -> int:
@@ -264,16 +223,6 @@ _HELLO_OK_FIELDS = {number: part.name for number, part in enumerate(protocol.HEL
 def encode_hello(hello: Hello) -> bytes:
     """Encodes a HELLO message."""
     return encode_message(Opcode.HELLO, _encode_body(hello, _HELLO_FIELDS))
-
-
-def decode_hello(message: bytes) -> Hello:
-    """Decodes a HELLO message."""
-    return Hello(**_decode_body(message, Hello(), _HELLO_FIELDS))
-
-
-def encode_hello_ok(hello_ok: HelloOk) -> bytes:
-    """Encodes a HELLO_OK message."""
-    return encode_message(Opcode.HELLO_OK, _encode_body(hello_ok, _HELLO_OK_FIELDS))
 
 
 def decode_hello_ok(message: bytes) -> HelloOk:

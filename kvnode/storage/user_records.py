@@ -10,8 +10,9 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Iterable, Iterator
 
-from kvnode._core.auth.records import NEXT, NUMBER, OLDEST, ROLE, TOKEN, USER, fields
-from kvnode.base.errors import CorruptionError
+from kvnode._core.auth.records import NEXT, NUMBER, OLDEST, ROLE, TOKEN, USER
+from kvnode._core.codec.messages import decode_fields
+from kvnode.base.errors import DecodeError
 
 ROOT = b"root"
 TOKEN_BYTES = 16        # the size of a token's record
@@ -41,13 +42,13 @@ class UserRecords:
             for name, value in self.of[kind].items():
                 try:
                     yield from ((kind + name, text) for text in check(name, value))
-                except CorruptionError as error:
+                except DecodeError as error:
                     yield kind + name, str(error)
         yield from self._numbers()
         yield from self._tokens()
 
     def _user(self, name: bytes, value: bytes) -> Iterator[str]:
-        found = fields(value[4:])
+        found = decode_fields(value[4:])
         if (1, name) not in found:
             yield "the record belongs to another user"
         if self.of[NUMBER].get(value[3::-1], b"")[4:] != name:
@@ -57,11 +58,12 @@ class UserRecords:
                 yield f"the user has the role {role!r}, which is missing"
 
     def _role(self, name: bytes, value: bytes) -> Iterator[str]:
-        found = fields(value)
+        found = decode_fields(value)
         if (1, name) not in found:
             yield "the record belongs to another role"
         for field, permission in found:
-            if field == 2 and isinstance(permission, bytes) and not dict(fields(permission)).get(2):
+            if (field == 2 and isinstance(permission, bytes)
+                    and not dict(decode_fields(permission)).get(2)):
                 yield "a permission has no key"
 
     def _numbers(self) -> Iterator[tuple[bytes, str]]:

@@ -6,15 +6,18 @@ from collections.abc import Iterable, Iterator
 
 import pytest
 
+from kvnode._core.codec.messages import decode_fields
 from kvnode.api.service import RPCS
 from kvnode.base import protocol
 from kvnode.base.codes import AGAIN, MAYBE, REQUESTS, STATUS, Code, Kind
-from kvnode.base.protobuf_wire import decode_varint
+from kvnode.base.protobuf_wire import encode_fields
 from kvnode.base.protocol import BODIES, Body, Field, Opcode, Part, State
 from kvnode.conformance.frames import spaced
 from kvnode.net import native
-from kvnode.net.native import Hello, HelloOk, Request
+from kvnode.net.native import Hello, HelloOk
 from kvnode.proto import kv_pb2, rpc_pb2
+from tests.oracle import native as node
+from tests.oracle.native import Request
 from tests.support import tables
 from tests.support.node import ROOT
 
@@ -97,37 +100,29 @@ def test_table(name: str) -> None:
 
 EXAMPLES = {
     "HELLO": native.encode_hello(Hello(1, 1, token="kvtok5", want_session=True)),
-    "HELLO_OK": native.encode_hello_ok(
+    "HELLO_OK": node.encode_hello_ok(
         HelloOk(1, "0.1.0", 7, 8, 9, 4096, 1572864, 67108864, 128, 1000)),
     "put": native.encode_requests(9, 1, [Request(1, Kind.PUT, 1, PUT)]),
-    "its response": native.encode_responses(
+    "its response": node.encode_responses(
         [(1, 0, 0, rpc_pb2.PutResponse(header=HEAD).SerializeToString())]),
     "watch": native.encode_stream(2, Kind.WATCH, 1 << 20, WATCH.SerializeToString()),
-    "event": native.encode_responses([(2, 0, State.MORE, EVENT.SerializeToString())]),
+    "event": node.encode_responses([(2, 0, State.MORE, EVENT.SerializeToString())]),
     "TAKEN": native.encode_taken(2, EVENT.ByteSize()),
     "CANCEL": native.encode_cancel(2),
-    "cancelled": native.encode_responses([(2, Code.CANCELLED, 0, b"")]),
-    "CREDIT": native.encode_credit(67108864),
+    "cancelled": node.encode_responses([(2, Code.CANCELLED, 0, b"")]),
+    "CREDIT": node.encode_credit(67108864),
     "PING": native.encode_message(Opcode.PING),
     "PONG": native.encode_message(Opcode.PONG),
     "GOODBYE": native.encode_message(Opcode.GOODBYE, session=9),
     "LEAVING": native.encode_message(Opcode.LEAVING),
-    "ERROR": native.encode_error(Code.MALFORMED, "no HELLO"),
+    "ERROR": node.encode_error(Code.MALFORMED, "no HELLO"),
     "UNKNOWN": native.encode_message(Opcode.UNKNOWN, (42).to_bytes(4, "little")),
 }
 
 
 def protobuf(data: bytes) -> str:
     """Formats a protobuf message as hex, with a space between top-level fields."""
-    out, at = [], 0
-    while at < len(data):
-        begin = at
-        tag, at = decode_varint(data, at)
-        size, at = decode_varint(data, at)
-        if tag & 7 == 2:
-            at += size
-        out.append(data[begin:at].hex())
-    return " ".join(out)
+    return " ".join(encode_fields([field]).hex() for field in decode_fields(data))
 
 
 def frame(message: bytes) -> list[str]:

@@ -7,6 +7,7 @@ import contextlib
 from kvnode.base.errors import DecodeError
 from kvnode.net import native
 from kvnode.net.native import Opcode
+from tests.oracle import native as node
 
 
 def fuzz(data: bytes) -> None:
@@ -14,13 +15,13 @@ def fuzz(data: bytes) -> None:
     with contextlib.suppress(DecodeError):
         header = native.decode_header(data)
         if header.opcode == Opcode.REQUESTS:
-            requests = list(native.decode_requests(data, header.items))
+            requests = list(node.decode_requests(data, header.items))
             again = native.encode_requests(header.session, header.lowest_open, requests)
-            assert list(native.decode_requests(again, header.items)) == requests
+            assert list(node.decode_requests(again, header.items)) == requests
         elif header.opcode == Opcode.RESPONSES:
             native.decode_responses(data, header.items)
     for decode in (
-        native.decode_hello,
+        node.decode_hello,
         native.decode_hello_ok,
         native.decode_error,
         native.decode_credit,

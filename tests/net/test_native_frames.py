@@ -10,9 +10,11 @@ from hypothesis import strategies as st
 
 from kvnode.base.errors import DecodeError
 from kvnode.net import native
-from kvnode.net.native import Hello, HelloOk, Opcode, Request
+from kvnode.net.native import Hello, HelloOk, Opcode
 from kvnode.proto import kvnodepb_pb2
 from tests.fuzz.fuzz_native import fuzz
+from tests.oracle import native as node
+from tests.oracle.native import Request
 
 PUT_BODY = bytes.fromhex("0a016b120176")
 
@@ -27,7 +29,7 @@ GOLDEN = {
         "0720"
         "0828093080203880"
         "8060408080802048800150904e",
-        native.encode_hello_ok(
+        node.encode_hello_ok(
             HelloOk(1, "0.1.0", 7, 8, 9, 4096, 1572864, 67108864, 128, 10000)
         ),
     ),
@@ -39,7 +41,7 @@ GOLDEN = {
     "responses": (
         "4b564e310400000001000000000000000000000000000000000000000000000001000000080000000000000000"
         "0000000a06080710081802",
-        native.encode_responses([(1, 0, 0, bytes.fromhex("0a06080710081802"))]),
+        node.encode_responses([(1, 0, 0, bytes.fromhex("0a06080710081802"))]),
     ),
     "ping": (
         "4b564e3105000000000000000000000000000000000000000000000000000000",
@@ -55,11 +57,11 @@ GOLDEN = {
     ),
     "error": (
         "4b564e3108000000000000000000000000000000000000000000000000000000140000006e6f2048454c4c4f",
-        native.encode_error(20, "no HELLO"),
+        node.encode_error(20, "no HELLO"),
     ),
     "credit": (
         "4b564e31090000000000000000000000000000000000000000000000000000000000000400000000",
-        native.encode_credit(67108864),
+        node.encode_credit(67108864),
     ),
 }
 
@@ -74,26 +76,26 @@ def test_hello_is_protobuf() -> None:
     hello = Hello(1, 3, "kvnode-cli", "secret", 1 << 63, True)
     message = kvnodepb_pb2.Hello.FromString(native.encode_hello(hello)[native.HEADER_BYTES :])
     assert {f: getattr(message, f) for f in vars(hello)} == vars(hello)
-    assert native.decode_hello(native.encode_message(
+    assert node.decode_hello(native.encode_message(
         Opcode.HELLO, message.SerializeToString())) == hello  # fmt: skip
 
 
 def test_hello_ok_is_protobuf() -> None:
     hello = HelloOk(1, "0.1.0", 1 << 62, 2, 3, 4, 5, 6, 7, 8)
-    message = kvnodepb_pb2.HelloOk.FromString(native.encode_hello_ok(hello)[32:])
+    message = kvnodepb_pb2.HelloOk.FromString(node.encode_hello_ok(hello)[32:])
     assert {f: getattr(message, f) for f in vars(hello)} == vars(hello)
-    assert native.decode_hello_ok(native.encode_hello_ok(hello)) == hello
+    assert native.decode_hello_ok(node.encode_hello_ok(hello)) == hello
 
 
 def test_unknown_hello_fields_are_skipped() -> None:
     extra = bytes.fromhex("a006017a03616263" "7d01000000" "790100000000000000")
     body = native.encode_hello(Hello(1, 1))[32:] + extra
-    assert native.decode_hello(native.encode_message(Opcode.HELLO, body)) == Hello(1, 1)
+    assert node.decode_hello(native.encode_message(Opcode.HELLO, body)) == Hello(1, 1)
 
 
 def test_several_responses() -> None:
     responses = [(7, 0, 1, b""), (0xFFFFFFFF, 24, 0, b"detail"), (1, 0, 0, b"x")]
-    message = native.encode_responses(responses)
+    message = node.encode_responses(responses)
     header = native.decode_header(message)
     assert header == (Opcode.RESPONSES, 3, 0, 0)
     assert native.decode_responses(message, header.items) == responses
@@ -117,21 +119,21 @@ def test_requests_round_trip(session: int, lowest: int, requests: list[Request])
     message = native.encode_requests(session, lowest, requests)
     header = native.decode_header(message)
     assert header == (Opcode.REQUESTS, len(requests), session, lowest)
-    assert list(native.decode_requests(message, header.items)) == requests
+    assert list(node.decode_requests(message, header.items)) == requests
 
 
 @pytest.mark.parametrize(
     ("offset", "value"), [(0, 0x4C), (8, 2), (8, 0)]
 )
 def test_changed_header_is_refused(offset: int, value: int) -> None:
-    message = bytearray(native.encode_responses([(1, 0, 0, b"abc")]))
+    message = bytearray(node.encode_responses([(1, 0, 0, b"abc")]))
     message[offset] = value
     with pytest.raises(DecodeError):
         native.decode_responses(bytes(message), native.decode_header(bytes(message)).items)
 
 
 def test_reserved_bytes_and_unknown_opcodes_are_tolerated() -> None:
-    message = bytearray(native.encode_responses([(1, 0, 0, b"abc")]))
+    message = bytearray(node.encode_responses([(1, 0, 0, b"abc")]))
     for offset in (5, 6, 7, 12, 15, 32 + 10, 32 + 12):
         message[offset] = 0xFF
     assert native.decode_header(bytes(message)).items == 1
@@ -142,7 +144,7 @@ def test_reserved_bytes_and_unknown_opcodes_are_tolerated() -> None:
 
 @pytest.mark.parametrize("cut", range(1, 19))
 def test_truncated_responses_are_rejected(cut: int) -> None:
-    message = native.encode_responses([(1, 0, 0, b"abc")])
+    message = node.encode_responses([(1, 0, 0, b"abc")])
     with pytest.raises(DecodeError):
         native.decode_responses(message[:-cut], 1)
 

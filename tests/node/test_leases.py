@@ -23,10 +23,10 @@ from tests.support.etcd import find, why_missing
 from tests.support.node import Node
 from tests.support.outcomes import start
 
-SHAPES = {
-    "unix": (),
-    "barrier": ("--force-read-barrier",),
-    "two-gateways": ("--gateways", "2"),
+SHAPES: dict[str, dict[str, str]] = {
+    "unix": {},
+    "barrier": {"KVNODE_TEST_READ_BARRIER": "1"},
+    "two-gateways": {"KVNODE_GATEWAYS": "2"},
 }
 LONG = b"L" * 2000
 
@@ -35,7 +35,7 @@ LONG = b"L" * 2000
 def node(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory
          ) -> Iterator[Node]:
     """A running node in each configuration. Tests must not leave leases behind."""
-    made = Node(tmp_path_factory.mktemp("node") / "data", *SHAPES[request.param])
+    made = Node(tmp_path_factory.mktemp("node") / "data", env=SHAPES[request.param])
     made.start()
     yield made
     made.stop()

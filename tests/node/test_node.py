@@ -14,10 +14,10 @@ from kvnode.client.results import PutResult, RangeResult, decode
 from tests.support.node import Node
 from tests.support.outcomes import call_all
 
-SHAPES = {
-    "unix": (),
-    "barrier": ("--force-read-barrier",),
-    "two-gateways": ("--gateways", "2"),
+SHAPES: dict[str, dict[str, str]] = {
+    "unix": {},
+    "barrier": {"KVNODE_TEST_READ_BARRIER": "1"},
+    "two-gateways": {"KVNODE_GATEWAYS": "2"},
 }
 
 
@@ -25,7 +25,7 @@ SHAPES = {
 def shape(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory
           ) -> Iterator[Node]:
     """A shared node in each configuration. Its directory is verified at the end."""
-    made = Node(tmp_path_factory.mktemp("node") / "data", *SHAPES[request.param])
+    made = Node(tmp_path_factory.mktemp("node") / "data", env=SHAPES[request.param])
     made.start()
     yield made
     made.stop()

@@ -94,7 +94,6 @@ class StateMachine:
     mvcc: Mvcc = field(default_factory=Mvcc)
     sessions: dict[int, Session] = field(default_factory=dict)
     applied: int = 0
-    window: bool = True
     limits: SessionLimits = field(default_factory=SessionLimits)
     users: Users = field(default_factory=Users)
 
@@ -124,7 +123,7 @@ class StateMachine:
         session = None
         if group.session:
             session = self.find(group)
-            if self.window and group.sequence in session.outcomes:
+            if group.sequence in session.outcomes:
                 return 1, self.repeat(group, session)
         done = [(r.kind, *self.execute(group, r)) for r in group.requests]
         session = self.sessions.get(group.session)  # a request may have closed it

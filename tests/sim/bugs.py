@@ -15,7 +15,6 @@ import sys
 from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import replace
-from functools import partial
 from typing import Any
 
 import pytest
@@ -59,6 +58,7 @@ from tests.raft import seeded_bugs as raft_bugs
 from tests.sim import databases, faults, readers
 from tests.sim.simulation import Simulation
 from tests.sim.world import SECOND
+from tests.support.repeating import forget_sessions
 
 Patch = pytest.MonkeyPatch
 SEEDS_MAX = 300
@@ -121,9 +121,7 @@ def stored_bytes_forgotten_in_a_snapshot(patch: Patch) -> None:
 
 
 def window_switched_off(patch: Patch) -> None:
-    original = OpenState.__init__
-    patch.setattr(OpenState, "__init__", lambda state, opened, load_machine: original(
-        state, opened, partial(load_machine, window=False)))
+    forget_sessions(patch.setattr)
 
 
 def replaced_entry_applied(patch: Patch) -> None:

@@ -16,6 +16,7 @@ long. The node's processes are forked from this one, so they inherit the patches
 | KVNODE_TEST_MAP_BYTES | address space reserved for the database |
 | KVNODE_TEST_FORMAT=N | base/versions.FORMAT, to simulate a future version of kvnode |
 | KVNODE_TEST_NO_WINDOW=1 | exactly-once execution is disabled |
+| KVNODE_TEST_READ_BARRIER=1 | a sole voter confirms its reads with consensus too |
 | KVNODE_TEST_SHARE_TABLES=1 | the test can read the memtables (support/live_database) |
 """
 
@@ -125,9 +126,15 @@ def map_bytes(text: str) -> None:
 
 
 def no_window(_: str) -> None:
-    from kvnode.server.applier import outside
+    from tests.support.repeating import forget_sessions
 
-    outside.Machine = partial(outside.Machine, window=False)  # type: ignore[misc,assignment]
+    forget_sessions(setattr)
+
+
+def read_barrier(_: str) -> None:
+    from kvnode.server.gateway import reading
+
+    reading.SOLE = 0        # type: ignore[attr-defined]
 
 
 def share_tables(_: str) -> None:
@@ -148,7 +155,7 @@ CHANGES: dict[str, Callable[[str], None]] = {
     for change in (
         apply_bug, connection_bug, early_cut, export_bytes_per_second, export_stall_seconds, format,
         heartbeat_speed, lease_checkpoint_seconds, log_kept_bytes, map_bytes, no_window,
-        share_tables,
+        read_barrier, share_tables,
     )
 }
 

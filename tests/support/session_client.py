@@ -35,7 +35,7 @@ class Client:
 def last_result(pair: Pair) -> GroupResult:
     """Replays the log on a new machine and returns the result of the last group."""
     index, term, groups = pair.entries[-1]
-    fresh = Pair(MemStore(), window=pair.window, **pair.limits._asdict())
+    fresh = Pair(MemStore(), **pair.limits._asdict())
     for entry in pair.entries[:-1]:
         fresh.machine.apply(encode_entry(*entry))
     ((_, data),) = fresh.machine.apply(encode_entry(index, term, groups))

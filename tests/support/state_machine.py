@@ -67,14 +67,10 @@ def run(machine: Machine, request: Request, stored_max: int = 0) -> tuple[int, b
 class Pair:
     """A Machine and its model, compared after each call. `limits` are SessionLimits."""
 
-    def __init__(
-        self, store: Store, *, window: bool = True, work_max: int = REQUEST_WORK_MAX,
-        **limits: int,
-    ) -> None:
+    def __init__(self, store: Store, *, work_max: int = REQUEST_WORK_MAX, **limits: int) -> None:
         self.store = store
-        self.window = window
         self.limits = SessionLimits(**limits)
-        self.model = StateMachine(window=window, limits=self.limits)
+        self.model = StateMachine(limits=self.limits)
         self.model.mvcc.budget.work_max = work_max
         self.entries: list[Entry] = []
         self.machine = self.open()
@@ -82,7 +78,7 @@ class Pair:
     def open(self) -> Machine:
         """Opens or reopens the machine on its store. The model is unchanged."""
         self.machine = Machine(
-            self.store, 1, 1, window=self.window, session_limits=self.limits,
+            self.store, 1, 1, session_limits=self.limits,
             work_max=self.model.mvcc.budget.work_max, block_max=3,
         )
         return self.machine

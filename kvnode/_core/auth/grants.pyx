@@ -22,7 +22,7 @@ from libc.string cimport memcpy, memset
 
 import logging
 
-from kvnode._core.auth.records cimport AuthTree, auth_tree, fields
+from kvnode._core.auth.records cimport AuthTree, auth_tree
 from kvnode._core.bytes.buf cimport (
     kv_arena_alloc, kv_arena_free, kv_arena_reset, kv_slice, kv_slice_cmp,
 )
@@ -42,7 +42,9 @@ from kvnode._core.mvcc.records cimport REC_OK
 from kvnode._core.shared.codes cimport *
 
 from kvnode._core.auth.records import NUMBER, ROLE, USER
+from kvnode._core.codec.messages import decode_fields
 from kvnode.base.codes import NEEDS, REQUESTS
+from kvnode.base.errors import CorruptionError
 
 cdef enum:
     USERS_MIN = 64
@@ -150,12 +152,13 @@ cdef Rights *new_rights(bint root, list permissions) except NULL:
 
 
 cdef Rights *read_rights(AuthTree tree, bytes name) except NULL:
-    roles = [role for field, role in fields(tree.get(USER + name)[4:]) if field == 3]
+    user = decode_fields(tree.get(USER + name)[4:], CorruptionError)
+    roles = [role for field, role in user if field == 3]
     permissions = []
     for role in roles:
-        for field, permission in fields(tree.get(ROLE + role) or b""):
+        for field, permission in decode_fields(tree.get(ROLE + role) or b"", CorruptionError):
             if field == 2:
-                parts = dict(fields(permission))
+                parts = dict(decode_fields(permission, CorruptionError))
                 permissions.append((parts.get(1, READ), parts.get(2, b""), parts.get(3, b"")))
     return new_rights(b"root" in roles, permissions)
 

@@ -11,5 +11,3 @@ cdef class AuthTree:
     cpdef list scan(self, bytes prefix, int limit=*)
 
 cdef AuthTree auth_tree(const kv_store *ops, void *txn)
-
-cpdef list fields(bytes message)

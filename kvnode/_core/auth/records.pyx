@@ -1,5 +1,5 @@
 # cython: boundscheck=True, wraparound=True
-"""Stores users, roles and tokens in TREE_AUTH, and reads and writes their protobuf fields.
+"""Stores users, roles and tokens in TREE_AUTH.
 
 Callers: `users` changes the records, `grants` reads permissions, and the gateway lists them.
 
@@ -24,15 +24,13 @@ Example: the user `al` without password and roles, number 1:
 This module uses Python objects, because its operations are rare or cached by the caller.
 """
 
-from kvnode._core.bytes.buf cimport (
-    kv_get_bytes, kv_get_varint, kv_rd, kv_rd_init, kv_rd_left, kv_slice,
-)
+from kvnode._core.bytes.buf cimport kv_slice
 from kvnode._core.bytes.slices cimport bytes_of, slice_of
 from kvnode._core.storage.store cimport (
     ST_KEY_MAX, ST_NOTFOUND, ST_OK, TREE_AUTH, Scan, scan_close, scan_next, scan_range,
 )
 
-from kvnode.base.errors import CorruptionError, DiskError
+from kvnode.base.errors import DiskError
 
 USER, ROLE, NUMBER, TOKEN, OLDEST, NEXT = b"u", b"r", b"n", b"t", b"o", b"next"
 
@@ -82,22 +80,3 @@ cdef AuthTree auth_tree(const kv_store *ops, void *txn):
     tree.ops = ops
     tree.txn = txn
     return tree
-
-
-# --- protobuf -------------------------------------------------------------------------------------
-
-cpdef list fields(bytes message):
-    """Decodes a message into [(field number, int or bytes)]. Errors: CorruptionError."""
-    cdef kv_rd r
-    out = []
-    kv_rd_init(&r, <const char *> message, len(message))
-    while kv_rd_left(&r):
-        tag = kv_get_varint(&r)
-        if tag & 7 not in (0, 2):
-            raise CorruptionError("a protobuf message has a field of an unexpected wire type")
-        value = kv_get_varint(&r)      # or the length of a bytes field
-        data = kv_get_bytes(&r, value if tag & 7 else 0)
-        if r.bad:
-            raise CorruptionError("a protobuf message is truncated")
-        out.append((tag >> 3, data[:value] if tag & 7 else <object> value))
-    return out

@@ -17,12 +17,13 @@ import base64
 import binascii
 import logging
 
-from kvnode._core.auth.records cimport AuthTree, auth_tree, fields
+from kvnode._core.auth.records cimport AuthTree, auth_tree
 from kvnode._core.mvcc.records cimport REC_CORRUPT, REC_FAILED, REC_OK
 from kvnode._core.shared.codes cimport *
 
 from kvnode._core.auth.records import NEXT, NUMBER, OLDEST, ROLE, TOKEN, USER
-from kvnode.base.errors import CorruptionError
+from kvnode._core.codec.messages import decode_fields
+from kvnode.base.errors import CorruptionError, DecodeError
 from kvnode.base.limits import NAME_BYTES_MAX, TOKENS_PER_USER_MAX
 from kvnode.base.protobuf_wire import encode_fields
 
@@ -55,21 +56,22 @@ def value_of(message: list, field: int, default=b""):
 def parse(message: bytes) -> list:
     """Decodes a client's message, and refuses it if it is malformed."""
     try:
-        return fields(message)
-    except CorruptionError:
+        return decode_fields(message)
+    except DecodeError:
         raise Refusal(CODE_MALFORMED) from None
 
 
 def key_range(permission: bytes) -> tuple:
     """Returns (key, range_end) of a stored authpb.Permission."""
-    return value_of(fields(permission), 2), value_of(fields(permission), 3)
+    message = decode_fields(permission, CorruptionError)
+    return value_of(message, 2), value_of(message, 3)
 
 
 class User:
     """A user's record."""
 
     def __init__(self, name: bytes, record: bytes = b"") -> None:
-        message = fields(record[4:])
+        message = decode_fields(record[4:], CorruptionError)
         self.name = name
         self.number = int.from_bytes(record[:4], "little")
         self.password = value_of(message, 2)
@@ -118,7 +120,7 @@ class Change:
     def role(self, name: bytes) -> list:
         """Returns the role's permissions, each an encoded message."""
         record = self.load(ROLE, name, CODE_ROLE_NOT_FOUND)
-        return [value for field, value in fields(record) if field == 2]
+        return [value for field, value in decode_fields(record, CorruptionError) if field == 2]
 
     def store_role(self, name: bytes, permissions: list) -> None:
         items = [(1, name), *((2, permission) for permission in permissions)]

@@ -1,4 +1,4 @@
-"""Encodes requests for Python callers without creating protobuf objects.
+"""Encodes requests and decodes fields for Python callers, without creating protobuf objects.
 
 Callers: the Python client, `kvnode import` and the lessor. The output is byte for byte protobuf's
 deterministic serialization of the same message. See kv_messages.pyx for the wire format.
@@ -8,11 +8,30 @@ from libc.stdint cimport int64_t, uint8_t, uint64_t
 
 from kvnode._core.bytes.buf cimport kv_buf, kv_buf_free, kv_put_u8, kv_put_varint, kv_slice
 from kvnode._core.bytes.protobuf_fields cimport (
-    bytes_field_size, int_field_size, put_bytes_field, put_int_field, put_int_pair,
+    Fields, bytes_field_size, fields_of, next_field, put_bytes_field, put_int_field, put_int_pair,
     put_message_field,
 )
-from kvnode._core.bytes.slices cimport empty_buf, slice_of, take_bytes
+from kvnode._core.bytes.slices cimport bytes_of, empty_buf, slice_of, take_bytes
 from kvnode._core.codec.kv_messages cimport TARGET_VALUE, UNION_VERSION
+
+from kvnode.base.errors import DecodeError
+
+
+def decode_fields(bytes message not None, error=DecodeError) -> list:
+    """Returns [(field number, int or bytes)] in order. Fields of other wire types are skipped.
+
+    Errors: `error` if the message is malformed. Pass CorruptionError for stored messages.
+    """
+    cdef Fields f = fields_of(message, len(message))
+    out = []
+    while next_field(&f):
+        if f.tag & 7 == 0:
+            out.append((f.tag >> 3, f.value))
+        elif f.tag & 7 == 2:
+            out.append((f.tag >> 3, bytes_of(f.data)))
+    if f.r.bad:
+        raise error("a protobuf message is truncated or malformed")
+    return out
 
 
 def encode_put(bytes key not None, bytes value not None, int64_t lease=0, bint prev_kv=False,
@@ -129,8 +148,8 @@ def encode_batch(messages):
     return encode_txn(messages)
 
 
-def encode_put_batch(keys, values, int64_t lease=0):
-    """Encodes a PutBatch from two equally long sequences of bytes. All puts share one lease.
+def encode_put_batch(keys, values):
+    """Encodes a PutBatch from two equally long sequences of bytes.
 
     No object is created per put: 1,000 puts of 32 + 256 bytes take about 15 us.
     """
@@ -148,9 +167,7 @@ def encode_put_batch(keys, values, int64_t lease=0):
         key = slice_of(<bytes>key_list[i])
         value = slice_of(<bytes>value_list[i])
         kv_put_u8(&b, 0x0A)
-        kv_put_varint(&b, bytes_field_size(key.n) + bytes_field_size(value.n)
-                      + int_field_size(<uint64_t>lease))
+        kv_put_varint(&b, bytes_field_size(key.n) + bytes_field_size(value.n))
         put_bytes_field(&b, 0x0A, key)
         put_bytes_field(&b, 0x12, value)
-        put_int_field(&b, 0x18, <uint64_t>lease)
     return take_bytes(&b)

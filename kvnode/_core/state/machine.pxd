@@ -25,7 +25,6 @@ ctypedef struct Loop:
     Exec x
     uint64_t applied_index
     uint64_t applied_term
-    bint window               # off only in tests
     uint8_t format            # the newest entry format that it can apply
     uint64_t saved_stored     # the value of "stored" in TREE_META
     bint responding            # whether to encode results and update metrics

@@ -27,7 +27,6 @@ class Machine:
         member_id: int,
         cluster_id: int,
         *,
-        window: bool = True,
         session_limits: tuple[int, int, int, int, int] = ...,
         format: int = ...,
         work_max: int = ...,

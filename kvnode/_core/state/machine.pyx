@@ -216,7 +216,7 @@ cdef int execute_once(Loop *m, const Group *g, kv_buf *out) except -1 nogil:
     cdef int code = session_admits(s, g.sequence, g.lowest)
     if code != CODE_OK:
         return code
-    if m.window and session_outcome(s, g.sequence, &outcome):
+    if session_outcome(s, g.sequence, &outcome):
         return repeat(m, g, s, outcome, out)
     execute(m, g, out)
     s = session_find(&m.x.sessions, g.session)      # a request may have closed or moved it
@@ -449,8 +449,7 @@ cdef class Machine:
     """The state machine over a store. Not thread-safe. It blocks when the store does."""
 
     def __cinit__(self, Store store not None, unsigned long long member_id,
-                  unsigned long long cluster_id, *, bint window=True,
-                  session_limits=SESSION_LIMITS,
+                  unsigned long long cluster_id, *, session_limits=SESSION_LIMITS,
                   unsigned char format=FORMAT, uint64_t work_max=limits.REQUEST_WORK_MAX,
                   int64_t block_max=limits.BLOCK_ENTRIES_MAX):
         cdef Loop *m = &self.loop
@@ -460,7 +459,6 @@ cdef class Machine:
             session_limits[0], session_limits[1], session_limits[2], session_limits[3],
             session_limits[4])
         m.x.head = RespHeader(cluster_id, member_id, 0, 0)
-        m.window = window
         m.format = format
         m.x.budget.work_max = work_max
         m.x.w.counter.block_max = block_max

@@ -183,7 +183,6 @@ class Gateway:
         )
         self.reading = Reading(
             self.reads, self.view, self.counters, self.consensus, cluster, turns,
-            self.start.config.force_read_barrier,
         )
         self.view.reading.append(self.reads.lowest_reading)
 

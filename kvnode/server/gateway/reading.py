@@ -32,8 +32,6 @@ class Reading:
     consensus: ReconnectingLink
     cluster: Cluster
     turns: Turns
-    force_barrier: bool
-    """Go to consensus even as a sole voter (--force-read-barrier)."""
     index: int | None = None
     """The index that the waiting reads need, or None if it is not known yet."""
     since: float = 0.0
@@ -64,7 +62,7 @@ class Reading:
                 self.since = self.turns.loop.time()
                 self.requested = False
                 commit = self.counters.get(COMMIT)
-                self.index = commit & ~SOLE if commit & SOLE and not self.force_barrier else None
+                self.index = commit & ~SOLE if commit & SOLE else None
             if self.index is None:
                 if not self.requested:      # also after consensus has restarted
                     self.barrier += 1

@@ -11,6 +11,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from kvnode._core.codec import messages
+from kvnode.base import errors
 from kvnode.base.codes import Code, Kind
 from kvnode.base.limits import TXN_DEPTH_MAX
 from kvnode.proto import kv_pb2, kvnodepb_pb2, rpc_pb2
@@ -330,17 +331,27 @@ def test_compare_equals_protobuf(target: int, operand: int | None):
     assert compare_decoders(Kind.TXN, messages.encode_txn([encoded])) == Code.OK
 
 
+def test_decode_fields():
+    skipped = bytes.fromhex("1d01020304" "210102030405060708" "2b08012c")   # 32, 64 bits; a group
+    message = b"\x08\xff\x01" + skipped + b"\x12\x02ab\x12\x00"
+    assert messages.decode_fields(message) == [(1, 255), (2, b"ab"), (2, b"")]
+    for bad in (b"\x08", b"\x12\x03ab", b"\x1d\x01", b"\x0f", b"\x00\x00"):
+        with pytest.raises(errors.DecodeError):
+            messages.decode_fields(bad)
+        with pytest.raises(errors.CorruptionError):
+            messages.decode_fields(bad, errors.CorruptionError)
+
+
 def test_put_batch_equals_protobuf():
     rng = random.Random(3)
     keys = [rng.randbytes(rng.randrange(1, 200)) for _ in range(200)]
     values = [rng.randbytes(rng.choice([0, 1, 127, 128, 20_000])) for _ in keys]
-    for lease in (0, 5):
-        batch = kvnodepb_pb2.PutBatch()
-        for key, value in zip(keys, values, strict=True):
-            batch.puts.add(key=key, value=value, lease=lease)
-        encoded = messages.encode_put_batch(keys, values, lease)
-        assert encoded == deterministic(batch)
-        assert codec_probe.decode(Kind.PUT_BATCH, encoded) == (Code.OK, request_fields(batch))
+    batch = kvnodepb_pb2.PutBatch()
+    for key, value in zip(keys, values, strict=True):
+        batch.puts.add(key=key, value=value)
+    encoded = messages.encode_put_batch(keys, values)
+    assert encoded == deterministic(batch)
+    assert codec_probe.decode(Kind.PUT_BATCH, encoded) == (Code.OK, request_fields(batch))
     puts = [messages.encode_put(k, v) for k, v in zip(keys, values, strict=True)]
     assert messages.encode_batch(puts) == messages.encode_put_batch(keys, values)
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import random
+from dataclasses import replace
 
 import pytest
 
@@ -200,12 +201,12 @@ def test_late_and_repeated_sequences_in_a_moving_window() -> None:
     assert client.pair.machine.repeated_groups > 300
 
 
-def retries(window: bool, seed: int) -> tuple[Pair, dict[bytes, int]]:
+def retries(in_session: bool, seed: int) -> tuple[Pair, dict[bytes, int]]:
     """Sends requests one to four times each, in any order inside the window.
 
     Returns the pair and the expected number of writes to each key, ignoring retries.
     """
-    pair = Pair(MemStore(), window=window)
+    pair = Pair(MemStore())
     client = Client(pair)
     rng = random.Random(seed)
     attempts: list[tuple[int, Request]] = []
@@ -222,7 +223,8 @@ def retries(window: bool, seed: int) -> tuple[Pair, dict[bytes, int]]:
         attempts += [(number, requests[kind])] * rng.randint(1, 4)
     attempts.sort(key=lambda attempt: attempt[0] + rng.random() * 30)
     for number, request in attempts:
-        pair.apply([[client.group([request], number)]])
+        group = client.group([request], number)
+        pair.apply([[group if in_session else replace(group, session=0)]])
         if rng.random() < 0.02:
             pair.open()
     return pair, writes
@@ -241,5 +243,5 @@ def test_each_sequence_is_executed_once(seed: int) -> None:
     assert count_duplicates(*retries(True, seed)) == 0
 
 
-def test_duplicates_are_detected_when_the_window_is_disabled() -> None:
+def test_duplicates_are_detected_without_a_session() -> None:
     assert count_duplicates(*retries(False, 0)) > 100

@@ -28,13 +28,13 @@ from kvnode._core.shared.counters import (
     COMMIT,
     CONSENSUS_LIVENESS,
     LEASES,
+    OTHERS,
     SOLE,
     SharedCounters,
 )
 from kvnode.base.clock import monotonic_us
 from kvnode.base.codes import Kind
 from kvnode.base.config import Config
-from kvnode.base.ids import Term
 from kvnode.base.system_calls import memfd_create
 from kvnode.net.frames import (
     Applied,
@@ -62,6 +62,15 @@ from tests.support.process import free_ports
 
 SECONDS_MAX = 30.0
 TAG = re.compile(rb"<(\d+)>")
+
+
+def tagged(tag: int, size: int = 10) -> bytes:
+    """Returns a proposal that shows up in `Member.tags` once it is committed."""
+    return build_batch([{
+        "flags": 0, "user": 0, "session": 0, "sequence": 0, "lowest": 0, "member": 1,
+        "incarnation": 2, "slot": tag,
+        "requests": [(Kind.PUT, b"<%d>" % tag + b"." * size)],
+    }])
 
 
 class Member:
@@ -132,12 +141,7 @@ class Member:
             connected.set()
 
     def propose(self, tag: int, size: int = 10) -> None:
-        batch = build_batch([{
-            "flags": 0, "user": 0, "session": 0, "sequence": 0, "lowest": 0, "member": 1,
-            "incarnation": 2, "slot": tag,
-            "requests": [(Kind.PUT, b"<%d>" % tag + b"." * size)],
-        }])
-        self.applier.send(self.to_consensus, Frame.PROPOSE, batch)
+        self.applier.send(self.to_consensus, Frame.PROPOSE, tagged(tag, size))
 
     def receive(self) -> None:
         """Processes the frames that consensus has sent to the applier."""
@@ -296,19 +300,28 @@ def test_a_late_member_learns_of_a_commit_before_the_next_heartbeat(members: Mem
 
 def test_a_deposed_leader_does_not_forward_its_revocations(members: Members) -> None:
     """It learns of the next leader in the same turn. That one may keep the leases alive."""
-    leader = members.leader()
-    other = next(member for member in members.all if member is not leader)
-    deposed, forwarded = leader.consensus, SimpleQueue[list[bytes]]()
+    old = members.leader()
+    others = [member for member in members.all if member is not old]
+    successor = SimpleQueue[Member]()
 
-    def depose() -> None:
-        node = deposed.node
-        deposed.leases.term = node.term
-        deposed.leases._propose(Work(b"revoke", [7], True))
-        node.become_follower(Term(node.term + 1), other.consensus.node.id)
-        deposed.take_readies = lambda: forwarded.put(node.forwarding)  # type: ignore[method-assign]
+    def stall_and_revoke() -> None:
+        node, new = old.consensus.node, successor.get(timeout=SECONDS_MAX).consensus.node
+        old.consensus.leases.term = node.term
+        old.consensus.leases._propose(Work(tagged(7), [7], True))
+        node.become_follower(new.term, new.id)
 
-    leader.call(depose)
-    assert forwarded.get(timeout=SECONDS_MAX) == []
+    old.call(stall_and_revoke)
+    members.until(lambda: any(member.leads() for member in others))
+    successor.put(max(others, key=Member.leads))
+    members.until(lambda: not old.leads())
+    old.propose(1)
+    members.until(lambda: 1 in old.tags)
+    assert 7 not in old.tags
+
+
+def test_each_member_publishes_the_number_of_the_others(members: Members) -> None:
+    """The applier and the supervisor quarantine a damaged database only if there are others."""
+    members.until(lambda: all(member.counters.get(OTHERS) == 2 for member in members.all))
 
 
 @pytest.mark.parametrize("members", [60_000], indirect=True)

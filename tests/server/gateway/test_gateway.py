@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import subprocess
 import sys
+import threading
 
 import pytest
 
@@ -171,12 +172,13 @@ def test_a_silent_native_client_must_repeat_the_handshake(gateway: Gateway) -> N
 
 
 @pytest.mark.usefixtures("applier")
-def test_http_pages_load_after_start_up_and_before_any_request(gateway: Gateway) -> None:
-    server = gateway.http.server
-    assert "app" not in vars(server), "start-up would wait for the imports"
-    gateway.loop.run_until_complete(asyncio.sleep(0))
-    assert "app" in vars(server), "the first /health would wait for the imports"
-    assert gateway.loop.run_until_complete(server.app) is not None
+def test_http_pages_load_after_start_up_and_before_any_request(
+    gateway: Gateway, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Otherwise either the start or the first /health would wait for the imports."""
+    loaded = threading.Event()
+    monkeypatch.setattr("kvnode.api.http.application.Application", lambda *_: loaded.set())
+    assert gateway.loop.run_until_complete(asyncio.to_thread(loaded.wait, 20))
 
 
 def test_http_pages_import_no_large_library() -> None:

@@ -1,0 +1,36 @@
+"""Makes the state machine execute resent writes again, to show that a check would notice."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+from kvnode.net.frames import ENTRY
+from kvnode.server.applier.pending import Entry, Pending
+from tests.oracle.envelope import build_batch, parse_batch
+
+NORMAL = 0
+
+
+def without_repeats(entry: Entry, seen: dict[tuple[int, int], tuple[int, int]]) -> Entry:
+    """Takes each repeated group out of its session. `seen` has the place of each first attempt."""
+    index, term, data = entry
+    header, batch = bytes(data[: ENTRY.size]), bytes(data[ENTRY.size :])
+    if ENTRY.unpack(header)[2] != NORMAL or not batch:
+        return entry
+    groups = parse_batch(batch)
+    for at, group in enumerate(groups):
+        if seen.setdefault((group["session"], group["sequence"]), (index, at)) != (index, at):
+            group["session"] = 0
+    return index, term, memoryview(header + batch[:1] + build_batch(groups)[1:])    # same format
+
+
+def forget_sessions(patch: Callable[[type, str, object], None]) -> None:
+    """Makes the appliers of this process execute repeated groups. `patch` works like `setattr`."""
+    keep = Pending.take
+
+    def take(pending: Pending, bytes_max: int) -> tuple[list[Entry], int]:
+        batch, size = keep(pending, bytes_max)
+        seen = vars(pending).setdefault("seen", {})
+        return [without_repeats(entry, seen) for entry in batch], size
+
+    patch(Pending, "take", take)
