@@ -1,4 +1,4 @@
-"""Free disk space, and the reserve that a node keeps.
+"""Free disk space, the reserve that a node keeps, and estimates of what the database will need.
 
 Role: a node refuses writes before the disk is full, so that deletes and compaction still fit. See
 docs/design/disk-space.md.
@@ -8,10 +8,15 @@ everything that copies a database.
 
 from __future__ import annotations
 
+import math
 import os
 from enum import IntEnum
 from pathlib import Path
 
+from kvnode._core.mvcc import counts
+from kvnode._core.storage.layered_store import LayeredStore
+from kvnode._core.storage.lmdb_store import LmdbStore
+from kvnode._core.storage.store_txn import TREE_KEYS, TREE_TAILS
 from kvnode.base.limits import MIB
 from kvnode.storage.files import DiskFullError
 
@@ -21,6 +26,22 @@ _COPY_PART = 8      # even the smallest copy leaves this part of the reserve fre
 _REMEDY = "writes are refused until you delete keys and compact, or free up space"
 DATABASE_FULL_TEXT = f"the database's disk is almost full: {_REMEDY}"
 QUORUM_FULL_TEXT = f"the disks of too many members are almost full: {_REMEDY}"
+
+# The disk space that a flush takes per byte of its table: new pages may be half empty, and each
+# change of about 128 bytes may copy a page of 4 KiB.
+NEW_FACTOR = 2
+COPIED_FACTOR = 32
+TABLE_BYTES_MIN = 64 * 1024
+# Deleting a key copies its part of the index, and adds two records with its name. Measured: 110
+# bytes for 22 of index, 251 for 70, and 2,002 for 889. A compaction at the delete's revision keeps
+# the tombstones, so a defragmentation then copies the index and one of those records.
+DELETE_INDEX_FACTOR = 3 + 2
+DELETE_KEY_BYTES = 48 + 40
+DELETE_TAIL_BYTES = DELETE_KEY_BYTES + 3 * 600      # its records repeat the first 510 bytes too
+# The index's size is known only after a flush. These bound what unflushed keys add to the estimate.
+KEY_BYTES_MAX = DELETE_INDEX_FACTOR * 1024
+ROOM_PART = 12              # of the room, for a table that may have keys without values
+RECOVERY_PART = 4           # writes resume with this part of the reserve to spare
 
 
 class Shortage(IntEnum):
@@ -82,3 +103,63 @@ def require_space(root: Path, size: int, purpose: str) -> None:
     if not space.fits(size):
         text = f"{purpose} needs {size} bytes plus a reserve, and {space.free()} are free"
         raise DiskFullError(f"{root}: {text}: free up space, or delete keys and compact first")
+
+
+class Room:
+    """Estimates how much new data the database's disk can take. All sizes are in bytes."""
+
+    def __init__(self, reserve: int) -> None:
+        self.reserve = reserve
+        self.bytes = math.inf
+        """For new data, above all reserves. The caller subtracts what it has written since."""
+        self.is_short = False
+
+    def estimate(self, free: int, reusable: int, needed: int) -> None:
+        """Sets `bytes`. `reusable` is free inside the database, and `needed` is spoken for."""
+        # Free pages may be too scattered for large values, and the log can't use them.
+        self.bytes = min(free + reusable - needed, 2 * free) - self.reserve
+
+    def check(self, waiting: int) -> None:
+        """Sets `is_short` if the entries that wait to be applied don't fit."""
+        spare = self.reserve // RECOVERY_PART if self.is_short else 0
+        self.is_short = self.bytes - waiting < spare
+
+    def table_bytes(self, free: int, used: int, new_keys: int, pages_bytes: int | None) -> int:
+        """Returns the size of a memtable whose flush normally fits. `used` and `new_keys` are from
+        `sizes`. `pages_bytes` limits the pages that the flush may change."""
+        budget = (free - self.reserve // 2) // 2     # for each of two tables
+        if pages_bytes is not None:
+            budget = min(budget, pages_bytes)
+        if_all_is_copied = (budget - used) // NEW_FACTOR
+        fitting = max(if_all_is_copied, budget // (NEW_FACTOR + COPIED_FACTOR))
+        for_keys = max(self.bytes, self.reserve // RECOVERY_PART)
+        if new_keys * KEY_BYTES_MAX > for_keys / 2:
+            fitting = min(fitting, int(for_keys // ROOM_PART))
+        return max(fitting, TABLE_BYTES_MIN)
+
+
+def sizes(store: LayeredStore) -> tuple[int, int, int]:
+    """Returns the bytes in the database, and the bytes and index entries that the tables add."""
+    with store.base.begin_read() as stored, store.begin_read() as latest:
+        used = stored.used_bytes()
+        new_keys = sum(latest.entries(t) - stored.entries(t) for t in (TREE_KEYS, TREE_TAILS))
+        return used, max(0, latest.used_bytes() - used), new_keys
+
+
+def reusable_bytes(store: LmdbStore) -> int:
+    """Returns the size of the free pages inside the database's file."""
+    pages = store.info()["last_page"] + 1     # first, because a flush may be running
+    with store.begin_read() as txn:
+        return max(0, pages * store.page_bytes - txn.used_bytes())
+
+
+def deletion_bytes(store: LmdbStore, space: DiskSpace) -> int:
+    """Returns an estimate of the space for deleting all keys, and defragmenting after that."""
+    index_bytes = store.tree_bytes(TREE_KEYS) + store.tree_bytes(TREE_TAILS)
+    with store.begin_read() as txn:
+        size = DELETE_INDEX_FACTOR * index_bytes + DELETE_KEY_BYTES * txn.entries(TREE_KEYS)
+        size += DELETE_TAIL_BYTES * txn.entries(TREE_TAILS)
+        if space.free() >= size + 2 * space.reserve:
+            return size
+        live, entries = counts.total(txn)       # the index also has the deleted keys
+    return size * live // max(1, entries)

@@ -4,6 +4,7 @@ Role: a table is frozen between two transactions, when it is large or old. A thr
 in key order in one synced transaction, and records the position (storage/flushed). The applier
 goes on with a new table meanwhile. Flushing rarely is the point: a flush writes each page of the
 index once, however many of its keys have changed.
+storage/disk_space has the estimates for F6 and F8.
 Caller: the applier. The simulator runs `Flusher` with its own `Database` and thread.
 
 Invariants:
@@ -32,18 +33,17 @@ from functools import partial
 from pathlib import Path
 from typing import Protocol
 
-from kvnode._core.mvcc import counts
 from kvnode._core.shared import metrics
 from kvnode._core.storage.layered_store import LayeredStore
 from kvnode._core.storage.lmdb_store import LmdbStore
 from kvnode._core.storage.memtable import Memtable
 from kvnode._core.storage.paced_writes import PacedWrites
-from kvnode._core.storage.store_txn import TREE_KEYS, TREE_META, TREE_TAILS, StoreError
+from kvnode._core.storage.store_txn import TREE_META, StoreError
 from kvnode.base.errors import DiskError
 from kvnode.base.failpoint import hit
 from kvnode.base.limits import FLUSH_PAGES_BYTES, FLUSH_SECONDS, MEMTABLE_BYTES_DEFAULT, MIB
-from kvnode.storage import flushed
-from kvnode.storage.disk_space import DiskSpace, Shortage
+from kvnode.storage import disk_space, flushed
+from kvnode.storage.disk_space import DiskSpace, Room, Shortage
 from kvnode.storage.files import DiskFullError
 from kvnode.storage.layout import DATA, require_flushed
 from kvnode.storage.worker import Worker
@@ -60,22 +60,7 @@ QUIET_SECONDS = 1.0
 HANG_SECONDS = 20.0
 SPACE_SECONDS = 0.1         # between two looks at the free space, or SPACE_BYTES of entries
 SPACE_BYTES = MIB
-# The disk space that a flush takes per byte of its table: new pages may be half empty, and each
-# change of about 128 bytes may copy a page of 4 KiB.
-NEW_FACTOR = 2
-COPIED_FACTOR = 32
-TABLE_BYTES_MIN = 64 * 1024
 FULL_PART = 8               # the disk is full if less than this part of its reserve is free
-# Deleting a key copies its part of the index, and adds two records with its name. Measured: 110
-# bytes for 22 of index, 251 for 70, and 2,002 for 889. A compaction at the delete's revision keeps
-# the tombstones, so a defragmentation then copies the index and one of those records.
-DELETE_INDEX_FACTOR = 3 + 2
-DELETE_KEY_BYTES = 48 + 40
-DELETE_TAIL_BYTES = DELETE_KEY_BYTES + 3 * 600      # its records repeat the first 510 bytes too
-# The index's size is known only after a flush. These bound what unflushed keys add to the estimate.
-KEY_BYTES_MAX = DELETE_INDEX_FACTOR * 1024
-ROOM_PART = 12              # of the room, for a table that may have keys without values
-RECOVERY_PART = 4           # writes resume with this part of the reserve to spare
 
 
 @dataclass(frozen=True)
@@ -158,19 +143,10 @@ class LmdbDatabase:
             txn.commit()
 
     def reusable_bytes(self) -> int:
-        pages = self.store.info()["last_page"] + 1     # first, because a flush may be running
-        with self.store.begin_read() as txn:
-            return max(0, pages * self.store.page_bytes - txn.used_bytes())
+        return disk_space.reusable_bytes(self.store)
 
     def deletion_bytes(self) -> int:
-        index_bytes = self.store.tree_bytes(TREE_KEYS) + self.store.tree_bytes(TREE_TAILS)
-        with self.store.begin_read() as txn:
-            size = DELETE_INDEX_FACTOR * index_bytes + DELETE_KEY_BYTES * txn.entries(TREE_KEYS)
-            size += DELETE_TAIL_BYTES * txn.entries(TREE_TAILS)
-            if self.space.free() >= size + 2 * self.space.reserve:
-                return size
-            live, entries = counts.total(txn)       # the index also has the deleted keys
-        return size * live // max(1, entries)
+        return disk_space.deletion_bytes(self.store, self.space)
 
     def grow(self) -> bool:
         if not self.store.map_full:
@@ -234,8 +210,7 @@ class Flusher:
         self._free_at_failure = 0
         self._empty_bytes = store.tables[0].used_bytes
         self._fitting_bytes = self.table_bytes
-        self._room_bytes = math.inf             # for new data, above all reserves
-        self._is_short = False
+        self._room = Room(database.space.reserve)
 
     def fileno(self) -> int:
         """Returns the descriptor that becomes readable when a flush ends."""
@@ -245,7 +220,7 @@ class Flusher:
         """Records a transaction that has applied `log_bytes` of entries."""
         self._log_bytes += log_bytes
         self._unseen_bytes += log_bytes
-        self._room_bytes -= log_bytes
+        self._room.bytes -= log_bytes
         self._committed_at = self.clock()
         if self._due_at is None:
             self._due_at = self._committed_at + self.policy.seconds
@@ -283,11 +258,10 @@ class Flusher:
 
     def shortage(self, waiting_bytes: int = 0) -> Shortage:
         """Returns which new writes must be refused. `waiting_bytes` are still to be applied."""
-        needed = self.database.space.reserve // RECOVERY_PART if self._is_short else 0
-        self._is_short = self._room_bytes - waiting_bytes < needed
+        self._room.check(waiting_bytes)
         if self.is_blocked():
             return Shortage.ALL if self.must_wait() else Shortage.SOME
-        return Shortage.SOME if self._is_short else Shortage.NONE
+        return Shortage.SOME if self._room.is_short else Shortage.NONE
 
     def poll(self) -> bool:
         """Starts a flush that is due. Returns whether one has ended well.
@@ -336,25 +310,15 @@ class Flusher:
         self._space_at, self._unseen_bytes = now + SPACE_SECONDS, 0
         if free > self._free_at_failure + MORE_SPACE_BYTES:
             self._retry_at, self._postponed_until = 0.0, min(self._postponed_until, now)
-        database, reserve = self.database, self.database.space.reserve
-        with self.store.base.begin_read() as stored, self.store.begin_read() as latest:
-            used, unflushed = stored.used_bytes(), latest.used_bytes() - stored.used_bytes()
-            new_keys = sum(latest.entries(t) - stored.entries(t) for t in (TREE_KEYS, TREE_TAILS))
+        database, policy, room = self.database, self.policy, self._room
+        used, unflushed, new_keys = disk_space.sizes(self.store)
         # A running flush has taken space for changes that still count as unflushed.
-        if not self.running or free < reserve // 2:
-            room = free + database.reusable_bytes() + self.retiring_bytes
-            room -= reserve + database.deletion_bytes() + max(0, unflushed)
-            # Free pages may be too scattered for large values, and the log can't use them.
-            self._room_bytes = min(room, 2 * free - reserve)
-        budget = (free - reserve // 2) // 2     # for each of two tables
-        if self.policy.has_little_memory:
-            budget = min(budget, self.policy.pages_bytes)
-        if_all_is_copied = (budget - used) // NEW_FACTOR
-        fitting = max(if_all_is_copied, budget // (NEW_FACTOR + COPIED_FACTOR))
-        for_keys = max(self._room_bytes, reserve // RECOVERY_PART)
-        if new_keys * KEY_BYTES_MAX > for_keys / 2:
-            fitting = min(fitting, int(for_keys // ROOM_PART))
-        self._fitting_bytes = self._empty_bytes + max(fitting, TABLE_BYTES_MIN)
+        if not self.running or free < room.reserve // 2:
+            reusable = database.reusable_bytes() + self.retiring_bytes
+            room.estimate(free, reusable, database.deletion_bytes() + unflushed)
+        pages_bytes = policy.pages_bytes if policy.has_little_memory else None
+        fitting = room.table_bytes(free, used, new_keys, pages_bytes)
+        self._fitting_bytes = self._empty_bytes + fitting
 
     def _is_postponed(self) -> bool:
         return self.clock() < self._postponed_until
@@ -364,7 +328,7 @@ class Flusher:
             return self.clock() >= self._retry_at
         is_old = self._due_at is not None and self.clock() >= self._due_at
         # On a full disk, only a flush shows what a compaction has freed.
-        wanted = is_old or bool(self._requests) or self._active_is_full() or self._is_short
+        wanted = is_old or bool(self._requests) or self._active_is_full() or self._room.is_short
         return wanted and self.store.tables[0].has_changes
 
     def _start(self) -> None:

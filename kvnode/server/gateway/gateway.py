@@ -181,9 +181,7 @@ class Gateway:
         self.proposals = OpenProposals(
             self.proposer, grpc, self.consensus, cluster, turns, self.start.layout.member
         )
-        self.reading = Reading(
-            self.reads, self.view, self.counters, self.consensus, cluster, turns,
-        )
+        self.reading = Reading(self.reads, self.view, self.counters, self.consensus, cluster, turns)
         self.view.reading.append(self.reads.lowest_reading)
 
     # --- start-up -------------------------------------------------------------------------------
