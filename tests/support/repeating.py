@@ -27,10 +27,10 @@ def without_repeats(entry: Entry, seen: dict[tuple[int, int], tuple[int, int]]) 
 def forget_sessions(patch: Callable[[type, str, object], None]) -> None:
     """Makes the appliers of this process execute repeated groups. `patch` works like `setattr`."""
     keep = Pending.take
+    seen: dict[tuple[int, int], tuple[int, int]] = {}
 
     def take(pending: Pending, bytes_max: int) -> tuple[list[Entry], int]:
         batch, size = keep(pending, bytes_max)
-        seen = vars(pending).setdefault("seen", {})
         return [without_repeats(entry, seen) for entry in batch], size
 
     patch(Pending, "take", take)
