@@ -527,6 +527,7 @@ OPTIONS: dict[Callable[[Patch], None], dict[str, Any]] = {
     older_copy_not_refused: aim(20, "old_disk"),
     higher_start_count_not_refused: aim(20, "old_disk"),
     start_counts_not_recorded: aim(5, "kill"),
+    log_cut_above_the_flush: aim(15, "power", founders=1),
     half_an_entry_flushed: aim(20, "crash_at_table"),
     chunks_written_in_arrival_order: aim(20, "fall_behind", "lossy"),
     raft_bugs.vote_for_an_older_log: aim(15, "isolated_leader", "kill", pre_vote=False),
