@@ -25,20 +25,24 @@ NEVER_NS = 1e18
 Draw = Callable[[int], np.ndarray]
 
 
-def sources(workload: Workload) -> list[Source]:
-    """Returns a source for the mix, and one for each operation with a rate of its own."""
+def sources(workload: Workload, skipped: int = 0) -> list[Source]:
+    """Returns a source for the mix, and one for each operation with a rate of its own.
+
+    The mix comes first, so that its first client uses the first endpoint.
+    """
     numbered = list(enumerate(workload.operations.values()))
     groups = [({number: one}, one.own_rate, one.clients or workload.clients)
               for number, one in numbered if one.own_rate]
     if mix := {number: one for number, one in numbered if not one.own_rate}:
-        groups.append((mix, workload.rate, workload.clients))
-    return [Source(plans(workload, group, rate), rate, clients) for group, rate, clients in groups]
+        groups.insert(0, (mix, workload.rate, workload.clients))
+    return [Source(plans(workload, group, rate, skipped), rate, clients)
+            for group, rate, clients in groups]
 
 
 def plans(
-    workload: Workload, operations: Mapping[int, Operation], rate: float
+    workload: Workload, operations: Mapping[int, Operation], rate: float, skipped: int = 0
 ) -> Iterator[np.ndarray]:
-    """Yields int64 arrays of shape (4, PLAN_REQUESTS) for ever.
+    """Yields int64 arrays of shape (4, n) for ever, without the first `skipped` requests.
 
     The rows are the due time in nanoseconds, the operation's number, the key's index, and a random
     number for sizes and limits. `rate` is per second, or 0 if there is no schedule.
@@ -57,7 +61,8 @@ def plans(
             chosen = np.flatnonzero(operation == number)
             key[chosen] = draw(len(chosen)) * operations[number].txn_ops
         random[:] = rng.integers(1 << 62, size=PLAN_REQUESTS)
-        yield plan
+        if skipped < first + PLAN_REQUESTS:
+            yield np.ascontiguousarray(plan[:, max(skipped - first, 0) :])
 
 
 def _key_draw(operation: Operation, key_count: int, rng: np.random.Generator) -> Draw:

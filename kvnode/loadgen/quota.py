@@ -44,6 +44,7 @@ RESTING_CLAIM_SECONDS = 3600
 CLAIM_ATTEMPTS = 20
 UNSEEN_RUNS = 50
 """A user who may not list leases leaves room for this many other runs."""
+_UNSEEN_CLAIMS = [0] * UNSEEN_RUNS
 
 
 class QuotaError(CallerError):
@@ -151,13 +152,17 @@ class Quota:
                     raise
             del self._claims[0]
 
+    def sees_others(self) -> bool:
+        """Returns whether the user may read the claims. If not, `least` must be small."""
+        return self._other_claims() is not _UNSEEN_CLAIMS
+
     def _other_claims(self) -> list[int]:
         try:
             leases = self._client.leases().leases
         except RequestError as error:
             if error.code != Code.PERMISSION_DENIED:
                 raise
-            return [0] * UNSEEN_RUNS
+            return _UNSEEN_CLAIMS
         return [ceil(2 ** ((lease.id & 0xFFFF) / 1024)) for lease in leases
                 if lease.id >> 32 == CLAIM_TAG and lease.id not in self._claims]
 

@@ -153,9 +153,7 @@ class Sandbox:
                 self._client.delete(keys.prefix, prefix=True)
             complete = self._keep and keys.adopt(self._read(keys, shape))
             if shape.preload and not complete:
-                needed[name] = ceil(shape.count * (
-                    keys.key_bytes + 2 * overhead_bytes(keys) + sum(shape.value_sizes) / 2
-                    + PUT_FRAME_BYTES))
+                needed[name] = ceil(shape.count * _put_bytes(keys, sum(shape.value_sizes) / 2))
         too_large = QuotaError(
             f"the keys of {workload.name} ({sum(needed.values()) / MIB:,.1f} MiB) might take "
             f"{self.target.name} beyond {QUOTA_PART:.0%} of its quota: use fewer keys, compact the "
@@ -167,7 +165,7 @@ class Sandbox:
             while len(leases) < shape.leases and not self.observer.stopped:
                 leases.append(self._client.grant(LEASE_SECONDS).id)
             if name in needed and not self.observer.stopped:
-                turn = self._load_keys(_preload(workload, name), needed[name])
+                turn = self._load_keys(workload, name, needed[name])
                 if turn.reached_quota:
                     raise too_large
                 for text in turn.operations[ALL].errors:
@@ -189,34 +187,56 @@ class Sandbox:
             body = range_request(prefix, prefix + b"\xff", keys_only=not self._verify)
             yield self._client.call(Kind.RANGE, body)
 
-    def _load_keys(self, preload: Workload, needed_bytes: int) -> Turn:
-        """Starts again if only some writes fail, as they do when a member dies."""
-        for _ in range(ATTEMPTS):
-            turn = self._send(preload, needed_bytes)
+    def _load_keys(self, workload: Workload, name: str, needed_bytes: int) -> Turn:
+        """Writes each key of a set. Returns the last turn, which says why it could not go on.
+
+        A run that can't see the others must not take all the room at once, so it takes many turns.
+        A turn is repeated if only some writes fail, as they do when a member dies.
+        """
+        preload, shape = _preload(workload, name), workload.keys[name]
+        self.observer.on_start(self.target.name, preload, preloading=True)
+        request_bytes = min(preload.operations["load"].txn_ops, shape.count) * _put_bytes(
+            self._keys[name], shape.value_sizes[1])
+        done, attempts = 0, 1
+        while True:
+            least = (needed_bytes * (1 - done / preload.total) if self._quota.sees_others()
+                     else request_bytes)
+            turn = self._load(replace(preload, total=preload.total - done), done).run(
+                self.observer, ceil(least))
             writes = turn.operations[ALL]
-            if not (writes.failed and writes.count) or turn.reached_quota or turn.is_wrong:
-                break
-        return turn
+            if not writes.count or turn.is_wrong or self.observer.stopped:
+                return turn
+            if writes.failed and attempts < ATTEMPTS:
+                attempts += 1
+            elif turn.reached_quota and not writes.failed:
+                done += writes.count
+            else:
+                return turn
 
     def run(self, workload: Workload) -> Turn:
         """Prepares and runs one turn. Errors: those of `prepare`."""
         self.prepare(workload)
         allowed = {name: operation for name, operation in workload.operations.items()
                    if operation.kind != "compact" or self._compact}
-        turn = self._send(replace(workload, operations=allowed))
+        sent = replace(workload, operations=allowed)
+        self.observer.on_start(self.target.name, sent, preloading=False)
+        load = self._load(sent)
+        turn = load.run(self.observer)
         if allowed != workload.operations:
             turn.notes.append("Compactions were left out. --compact allows them.")
         if self._verify and not self.observer.stopped:
             if any(INCOMPLETE in figures.errors for figures in turn.operations.values()):
                 turn.findings.append("some events did not arrive, so they could not be checked")
             try:
-                turn.findings += [WRONG + text for text in self._check_store() if text]
+                turn.findings += [WRONG + text for text in self._check_store(load) if text]
             except KvnodeError as error:
                 turn.findings.append(f"the keys could not be read back: {error}")
         return turn
 
-    def _check_store(self) -> Iterator[str | None]:
-        """Finds writes and renewals that were acknowledged, but not executed."""
+    def _check_store(self, load: Load) -> Iterator[str | None]:
+        """Finds acknowledged writes and renewals that were not executed, and incomplete events."""
+        if load.lacks_previous and not self._is_compacted(load.lacks_previous - 1):
+            yield "an event lacks its previous value"
         for name, keys in self._keys.items():
             yield keys.check_all(self._read(keys, self._shapes[name]))
             for lease, planned_ns in islice(keys.renewed.items(), RENEWALS_CHECKED):
@@ -225,13 +245,21 @@ class Sandbox:
                     yield "a renewal did not extend its lease"
                     break
 
-    def _send(self, workload: Workload, preload_bytes: int = 0) -> Turn:
-        self.observer.on_start(self.target.name, workload, preloading=bool(preload_bytes))
+    def _is_compacted(self, revision: int) -> bool:
+        try:
+            self._client.range(self.prefix, revision=revision)
+        except RequestError as error:
+            if error.code != Code.COMPACTED:
+                raise
+            return True
+        return False
+
+    def _load(self, workload: Workload, skipped: int = 0) -> Load:
         log_in = partial(self.target.log_in, self._client)
         log_in()
-        load = Load(self.target, workload, self._keys, self.revision(), self._quota, log_in)
         self._has_sent = True
-        return load.run(self.observer, preload_bytes)
+        return Load(
+            self.target, workload, self._keys, self.revision(), self._quota, log_in, skipped)
 
     def revision(self) -> int:
         """Returns the store's current revision."""
@@ -277,6 +305,11 @@ def _insist(request: Callable[[], object]) -> None:
             if not attempts_left or code not in AGAIN | MAYBE:
                 raise
         time.sleep(1)
+
+
+def _put_bytes(keys: KeySet, value_size: float) -> float:
+    """Returns the room that it takes to write a new key, and to delete it."""
+    return keys.key_bytes + 2 * overhead_bytes(keys) + value_size + PUT_FRAME_BYTES
 
 
 def _preload(workload: Workload, name: str) -> Workload:

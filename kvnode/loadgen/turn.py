@@ -70,11 +70,12 @@ class Load:
     """One turn. The watches start after `revision`.
 
     log_in: renews the target's token.
+    skipped: so many of the workload's first requests are left out.
     """
 
     def __init__(
         self, target: Target, workload: Workload, keys: Mapping[str, KeySet], revision: int,
-        quota: Quota, log_in: Callable[[], None],
+        quota: Quota, log_in: Callable[[], None], skipped: int = 0,
     ) -> None:
         self._workload = workload
         self._sets = keys.values()
@@ -88,14 +89,19 @@ class Load:
         templates = [Template(number, operation, keys[operation.keys])
                      for number, operation in enumerate(workload.operations.values())]
         watchers = [one for one in workload.watchers for _ in range(one.streams)]
-        streams = [
+        self._streams = [
             WatchStream(len(templates), keys[one.keys], one, revision, self._tally,
                         (number + 0.5) / len(watchers))
             for number, one in enumerate(watchers)]
         self._links = connections(target, workload.all_conns)
         self._loop = SendLoop(
-            templates, sources(workload), self._links[: workload.conns], streams,
+            templates, sources(workload, skipped), self._links[: workload.conns], self._streams,
             self._links[workload.conns :], self._tally, int(target.timeout * 1e9))
+
+    @property
+    def lacks_previous(self) -> int:
+        """The revision of the last event that came without its previous value, or 0."""
+        return max((stream.lacks_previous for stream in self._streams), default=0)
 
     def run(self, observer: Observer, needed_bytes: int = 0) -> Turn:
         """Sends the load. It writes nothing if the quota has no room for `needed_bytes`.
@@ -193,7 +199,8 @@ class Load:
             f"{LATE_PART_MAX:.0%} of the requests.": late and not saturated,
             "Requests waited because all --clients were busy. That time is part of their "
             "latency.": loop.queued > LATE_PART_MAX * count,
-            f"The load stopped early, to stay below {QUOTA_PART:.0%} of the quota.": reached_quota,
+            f"The load stopped early, because it had used its share of the room below "
+            f"{QUOTA_PART:.0%} of the quota.": reached_quota,
             f"The load stopped after writing {workload.max_written / MIB:.3g} MiB, its "
             "--max-written.": loop.full and not reached_quota,
             f"Connections to {', '.join(lost)} were lost. The longest time without a success was "

@@ -16,6 +16,7 @@ from kvnode import Client
 from kvnode.base.limits import MIB
 from kvnode.cli.main import run
 from kvnode.loadgen.quota import UNSEEN_RUNS, Quota, QuotaError
+from kvnode.loadgen.sandbox import PARENT_PREFIX, Sandbox
 from kvnode.loadgen.target import Target
 from kvnode.loadgen.workload import read_workload
 from tests.loadgen.loads import ETCD, errors, load, needs_etcd, url
@@ -38,8 +39,8 @@ class Filler(locust_user.WorkloadUser):
 """
 
 
-def server_with_quota(folder: Path, way: str, mib: int) -> Node | Etcd:
-    return (Etcd if needs_etcd(way) else Node)(folder, f"--quota-backend-bytes={mib * MIB}")
+def server_with_quota(folder: Path, way: str, mib: int, *flags: str) -> Node | Etcd:
+    return (Etcd if needs_etcd(way) else Node)(folder, f"--quota-backend-bytes={mib * MIB}", *flags)
 
 
 def quota_of(stack: ExitStack, target: Target) -> Quota:
@@ -71,16 +72,44 @@ def test_runs_that_claim_at_once_never_get_more_than_the_room(node: Node, client
     assert not client.leases().leases
 
 
+def limited_user(server: Node | Etcd, root: Client) -> Target:
+    """Returns a target whose user may not list the leases."""
+    root.put("secret", "", lease=root.grant(600).id)
+    for name in ("root", "bob"):
+        root.user_add(name, "pw")
+        root.role_add(name)
+        root.user_grant_role(name, name)
+    root.role_grant_permission("bob", "READWRITE", PARENT_PREFIX, prefix=True)
+    root.auth_enable()
+    return Target("test", [url(server)], 60, user="bob", password="pw")
+
+
 def test_a_user_who_may_not_list_leases_takes_a_small_share(tmp_path: Path) -> None:
     with Node(tmp_path / "data", "--bcrypt-cost=4") as node, ExitStack() as stack:
         client = stack.enter_context(Client(url(node), timeout=60))
-        client.put("secret", "", lease=client.grant(600).id)
-        for name in ("root", "bob"):
-            client.user_add(name, "pw")
-        client.user_grant_role("root", "root")
-        client.auth_enable()
-        quota = quota_of(stack, Target("test", [url(node)], 60, user="bob", password="pw"))
+        quota = quota_of(stack, limited_user(node, client))
         assert 0 < quota.begin(0) < quota.fullest().room / UNSEEN_RUNS
+
+
+@pytest.mark.slow(seconds=25)
+@pytest.mark.parametrize("way", ["grpc", "etcd"])
+def test_runs_that_do_not_see_each_other_load_their_keys_in_parts(tmp_path: Path, way: str) -> None:
+    """The keys of each of the six fit into the store, but those of two do not."""
+    def fill(count: int) -> None:
+        with Sandbox(target, verify=True) as sandbox:
+            workload = read_workload("range", count=count, value_size=100 * 1024, total=1)
+            sandbox.prepare(workload)
+            assert root.range(sandbox.prefix, prefix=True, count_only=True).count == count
+            assert not errors(sandbox.run(workload))
+
+    with server_with_quota(tmp_path, way, 48, "--bcrypt-cost=4") as server, ExitStack() as stack:
+        target = limited_user(server, stack.enter_context(Client(url(server), timeout=60)))
+        root = stack.enter_context(Client(url(server), timeout=60, user="root", password="pw"))
+        fill(23)
+        with ThreadPoolExecutor(6) as pool:
+            outcomes = [pool.submit(fill, 140) for _ in range(6)]
+        assert root.status().db_size_in_use < 0.8 * 48 * MIB and not root.alarms().alarms
+        assert {type(one.exception()) for one in outcomes} <= {QuotaError, type(None)}
 
 
 @pytest.mark.slow(seconds=40)

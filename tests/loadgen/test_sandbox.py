@@ -292,3 +292,15 @@ def test_the_load_logs_in_again_when_its_token_ends(tmp_path: Path, way: str) ->
         with Sandbox(Target(way, [url(node, way)], user="root", password="pw"), end_token) as box:
             assert box.run(workload).operations[ALL].failed
     assert end_token.stopped
+
+
+def test_a_sole_client_uses_the_first_endpoint(node: Node) -> None:
+    """The clients of an operation with its own rate must not push it to another one."""
+    workload = build_workload({
+        "total": 5, "clients": 1, "conns": 2, "keys": {"a": {"count": 1}},
+        "operations": {"read": {"kind": "range"}, "put": {"kind": "put", "every": "1h"}}})
+    seen: list[Any] = []
+    with lying_proxy(node.address, "Range", lambda r: seen.extend(r.kvs)) as proxy, \
+            Sandbox(Target("test", [proxy, url(node)], 60)) as sandbox:
+        sandbox.run(workload)
+    assert len(seen) == 5

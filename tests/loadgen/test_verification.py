@@ -9,6 +9,7 @@ from typing import Any, NamedTuple
 
 import pytest
 
+from kvnode import Client
 from kvnode._core.loadgen.requests import KINDS, LEASE_SECONDS
 from kvnode.base.errors import CallerError
 from kvnode.loadgen.sandbox import Sandbox
@@ -64,6 +65,11 @@ def ignore_updates_only(request: Any) -> None:
 def skip_second_version(response: Any) -> None:
     for event in [event for event in response.events if event.kv.version == 2][:1]:
         response.events.remove(event)
+
+
+def drop_previous(response: Any) -> None:
+    for event in response.events:
+        event.ClearField("prev_kv")
 
 
 def notify_early(response: Any) -> None:
@@ -189,8 +195,10 @@ LIES = {
     "watch-canceled": Lie("put watch", "Watch", "a watch was canceled without a reason", cancel()),
     "watch-damaged": Lie("put watch", "Watch", BAD_VALUE, lambda r: damage(e.kv for e in r.events)),
     "watch-stale": Lie("put watch", "Watch", BAD_EVENTS, replay_event_value()),
-    "watch-bad-previous": Lie("put watch", "Watch", "an event lacks its previous value",
+    "watch-bad-previous": Lie("put watch", "Watch", "an event has the wrong previous value",
                               lambda r: damage(e.prev_kv for e in r.events)),
+    "watch-no-previous": Lie("put watch", "Watch", "an event lacks its previous value",
+                             drop_previous),
     "watch-repeats": Lie("put watch", "Watch", BAD_EVENTS,
                          lambda r: r.events.extend(r.events[-1:])),
     "watch-early-progress": Lie("put watch", "Watch",
@@ -245,6 +253,17 @@ def test_verification_catches_two_swaps_of_one_revision(node: Node) -> None:
     with lying_proxy(node.address, "Txn", intercept=race) as proxy:
         turn = load(proxy, read_workload("txn", count=1, clients=8, total=50))
     assert turn.operations["txn"].errors[f"wrong: {FALSE_COMPARISON}"] > 2
+
+
+def test_an_event_may_lack_a_previous_value_that_was_compacted(node: Node, client: Client) -> None:
+    """Servers read that value when they send the event, and any client may compact before."""
+    def compact(response: Any) -> None:
+        if response.events:
+            client.compact(response.events[-1].kv.mod_revision)
+            drop_previous(response)
+
+    with lying_proxy(node.address, "Watch", compact) as proxy:
+        assert not errors(load(proxy, workload("put watch", total=3)))
 
 
 @pytest.mark.slow(seconds=5)

@@ -13,6 +13,7 @@ class Watch:
 class WatchStream:
     is_open: Final[bool]
     error: Final[str]
+    lacks_previous: Final[int]
     def __init__(
         self, number: int, keys: KeySet, watchers: Any, revision: int, tally: Tally, phase: float
     ) -> None: ...

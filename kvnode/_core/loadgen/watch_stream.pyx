@@ -64,6 +64,7 @@ cdef class WatchStream:
     cdef int64_t asked_at      # 0 unless a request is unanswered
     cdef readonly bint is_open
     cdef readonly str error    # why a watch or the stream last ended
+    cdef readonly int64_t lacks_previous    # the last event's revision that had no previous value
 
     def __init__(self, number, KeySet keys not None, watchers, revision, Tally tally, phase):
         self.number = number
@@ -179,11 +180,13 @@ cdef class WatchStream:
             self.tally.wrong(self.number, "events are out of order")
         if self.keys.index_of(record.key) < 0 or not (deleted or self.keys.is_intact(record)):
             self.tally.wrong(self.number, "a value was never written to its key")
-        if self.prev_kv and record.version != 1 and not (
-                self.keys.is_intact(previous) and previous.revision < record.revision
-                and kv_slice_cmp(previous.key, record.key) == 0
-                and (deleted or previous.version == record.version - 1)):
-            self.tally.wrong(self.number, "an event lacks its previous value")
+        if self.prev_kv and record.version != 1:
+            if not previous.key.n:      # this is right if a compaction has discarded it
+                self.lacks_previous = max(self.lacks_previous, record.revision)
+            elif not (self.keys.is_intact(previous) and previous.revision < record.revision
+                      and kv_slice_cmp(previous.key, record.key) == 0
+                      and (deleted or previous.version == record.version - 1)):
+                self.tally.wrong(self.number, "an event has the wrong previous value")
         watch.revision = record.revision
         watch.checksum += self.keys.mark(self.keys.id_of(record.key), record.revision,
                                          0 if deleted else self.keys.stamp_of(record.value) or 1)
