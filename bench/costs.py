@@ -147,6 +147,8 @@ def transactions(keys: int) -> Iterator[Case]:
     alike = tuple(Put(LONG + b"%d" % (n * 7919 % keys)) for n in range(min(keys, 60_000)))
     yield Case(f"publish {len(alike):,} long keys with one prefix", [Publish(alike)])
     yield Case("delete those", writing(Delete(b"long/", b"long0")))
+    yield Case("look up the start of a huge key",
+               batch_of(Txn((Compare(b"b" * 511, 0, 0),) * 100).encode(), 100))
     yield Case("put huge keys with one prefix",
                [PutBatch(tuple(Put(b"c" * limits.MIB + b"%d" % n) for n in range(8)))])
 

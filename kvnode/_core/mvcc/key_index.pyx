@@ -49,8 +49,8 @@ from kvnode._core.bytes.crc cimport kv_crc32c, kv_crc_init
 from kvnode._core.bytes.slices cimport bytes_of, slice_of
 from kvnode._core.codec.kv_messages cimport kv_size
 from kvnode._core.mvcc.records cimport (
-    REC_CORRUPT, REC_NOMEM, REC_NONE, REC_OK, REC_TOMBSTONE, append_record, exists, key_of_kv, must,
-    raise_for, read_head, read_record, record_chunks, record_key, required,
+    REC_CORRUPT, REC_KEY_BYTES, REC_NOMEM, REC_NONE, REC_OK, REC_TOMBSTONE, append_record, exists,
+    key_of_kv, must, raise_for, read_head, read_record, record_chunks, record_key, required,
 )
 from kvnode._core.storage.store cimport (
     TREE_HIST, TREE_KEYS, TREE_REVS, TREE_TAILS, Scan, is_below, scan_close, scan_next, scan_range,
@@ -69,6 +69,7 @@ cdef enum:
     REVISION_BYTES = 12
     NODE_BYTES = 16
     TAIL_BYTES = SHORT_KEY_MAX - NODE_BYTES       # of a key, in each node
+    BESIDE_KEY_BYTES_MAX = 65536                  # in a record's first chunk (records.pyx)
 
     HIST_KEY_BYTES = 20
     HIST_AFTER = 8        # steps along prev before TREE_HIST is consulted
@@ -199,6 +200,18 @@ cdef int read_long_key(const kv_store *ops, void *txn, const Meta *m, kv_slice *
     return REC_CORRUPT if rc == REC_OK and key.n <= SHORT_KEY_MAX else required(rc)
 
 
+cdef bint has_longer_key(const kv_store *ops, void *txn, const Meta *m,
+                         size_t key_n) noexcept nogil:
+    """Returns whether the size of the record's first chunk shows that its key is longer.
+
+    Reading the key would check the CRC of all its bytes, and a lookup pays only for its own.
+    """
+    cdef uint8_t space[REC_KEY_BYTES]
+    cdef kv_slice chunk
+    return (ops.get(txn, TREE_REVS, record_key(space, m.mod_main, m.mod_sub, 0), &chunk) == REC_OK
+            and chunk.n > key_n + BESIDE_KEY_BYTES_MAX)
+
+
 cdef int follow_links(const kv_store *ops, void *txn, kv_slice key, int added, Place *place,
                       Node *node, Meta *found) noexcept nogil:
     """Finds the last node and the place of a long key, and adds `added` keys to each link.
@@ -229,6 +242,8 @@ cdef int long_get(const kv_store *ops, void *txn, kv_slice key, Place *place,
     cdef Meta found
     cdef int rc = follow_links(ops, txn, key, 0, place, &node, &found)
     if rc == REC_OK and is_cut(place.name):
+        if has_longer_key(ops, txn, &found, key.n):
+            return REC_NONE
         rc = read_long_key(ops, txn, &found, &owner)
     if rc != REC_OK or kv_slice_cmp(owner, key) != 0:
         return rc or REC_NONE

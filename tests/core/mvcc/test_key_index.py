@@ -101,6 +101,26 @@ def test_a_link_disappears_with_its_last_key(store: Store) -> None:
     w.close()
 
 
+def test_a_lookup_does_not_read_a_much_longer_key(store: Store) -> None:
+    """The sender pays for the bytes of its own key. Reading the other one would find the damage."""
+    w = Writer(store)
+    huge = PREFIX + bytes(100_000)
+    first_chunk = w.write((huge, b"v")).to_bytes(8, "big") + bytes(8)
+    w.txn.put(REVS, first_chunk, bytes(len(w.txn.get(REVS, first_chunk) or b"")))
+    assert key_index.get(w.txn, PREFIX) is None
+    with pytest.raises(CorruptionError):
+        key_index.get(w.txn, huge)
+    w.close()
+
+
+def test_a_long_key_is_found_beside_a_value_of_any_size(store: Store) -> None:
+    w = Writer(store)
+    for size in (*range(64_900, 65_600, 7), 200_000):
+        revision = w.write((PREFIX, bytes(size)))
+        assert key_index.at(w.txn, PREFIX, revision)[0] == (revision, 0)
+    w.close()
+
+
 @pytest.mark.parametrize("seed", range(3))
 def test_keys_that_differ_around_the_ends_of_nodes(store: Store, seed: int) -> None:
     rng = random.Random(seed)
