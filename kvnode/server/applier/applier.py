@@ -237,7 +237,9 @@ class Applier:
             self.pending.put_back(batch)
             self.loop.turn_within(0)
             return
-        count_applied((self.loop.clock_us() - started_us) * 1000)
+        busy_us = self.loop.clock_us() - started_us
+        count_applied(busy_us * 1000)
+        self.freeing.charge_time(busy_us)
         hit("committed")
         self.send_lease_changes()
         self.counters.set(APPLIED, self.state.machine.applied_index)

@@ -22,6 +22,7 @@ UNFLUSHED_SLICES_MAX = 20
 BUSY_SECONDS = 0.05
 THROTTLED_RECORDS = 200
 THROTTLED_PAUSE_SECONDS = 0.004
+BYTES_PER_BUSY_US = 8       # gives freeing about a sixth of a busy applier's time
 
 
 @dataclass
@@ -65,6 +66,10 @@ class Freeing:
     on_done: Callable[[], None]
     small_write_at: float = -BUSY_SECONDS
     slices: int = 0     # of the current pass
+
+    def charge_time(self, busy_us: int) -> None:
+        """Charges a batch for its time. Even one that stores nothing prevents idle turns."""
+        self.state.freeing_debt.charge(BYTES_PER_BUSY_US * busy_us)
 
     def goes_first(self) -> bool:
         """Runs a slice if writes owe one. Returns whether they have to wait for another turn."""

@@ -5,6 +5,7 @@ from __future__ import annotations
 import select
 from collections.abc import Callable, Iterator
 from functools import partial
+from itertools import count
 from pathlib import Path
 from unittest.mock import Mock
 
@@ -133,6 +134,17 @@ def test_freeing_goes_on_under_load_after_a_restart(busy: Busy) -> None:
     busy.start()
     for _ in range(35):
         busy.write(puts())
+    assert busy.machine.freed_revision == busy.machine.compact_revision
+
+
+def test_freeing_goes_on_beside_requests_that_store_nothing(busy: Busy) -> None:
+    """Under a full quota, all puts are such requests, and only freeing ends that."""
+    for _ in range(20):
+        busy.write(puts())
+    busy.compact()
+    busy.loop.clock_us = partial(next, count(step=5000))
+    for _ in range(20):
+        assert busy.write([Delete(b"absent")]) <= 2, "the work is spread over the requests"
     assert busy.machine.freed_revision == busy.machine.compact_revision
 
 
