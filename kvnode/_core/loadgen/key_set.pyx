@@ -159,8 +159,9 @@ cdef class KeySet:
 
     cdef uint64_t mark(self, uint64_t id, int64_t revision, int64_t stamp) noexcept:
         """Returns what a change adds to a checksum. `stamp` is 0 for a delete."""
-        return scatter(scatter(id + revision) + (stamp if self.value_min >= STAMP_BYTES
-                                                 else stamp != 0))
+        if self.value_min < STAMP_BYTES:
+            stamp = stamp != 0
+        return scatter(scatter(id + revision) + stamp)
 
     cdef void on_change(
         self, int64_t index, int64_t revision, int64_t stamp, int64_t compared
