@@ -9,13 +9,18 @@ import pytest
 from kvnode.base.errors import DecodeError
 from kvnode.net import frames, peer_frames
 from kvnode.net.payload import Payload
+from kvnode.storage import copying
 
 
 def test_the_documented_example() -> None:
     assert frames.Defragged(1, 2, b"a").encode() == bytes.fromhex("0100000000000000 02000000 61")
 
 
-@pytest.mark.parametrize("kind", [*Payload.__subclasses__(), frames.Marks, peer_frames.Report])
+PAYLOADS = [kind for module in (frames, peer_frames, copying) for kind in vars(module).values()
+            if isinstance(kind, type) and kind in Payload.__subclasses__()]
+
+
+@pytest.mark.parametrize("kind", [*PAYLOADS, frames.Marks, peer_frames.Report])
 def test_any_bytes_are_decoded_or_refused(kind: type[Payload]) -> None:
     with pytest.raises(DecodeError):
         kind.decode(b"\1")
