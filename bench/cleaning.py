@@ -141,7 +141,7 @@ def leases(options: Options) -> Iterator[Figure]:
         due_at = time.monotonic() + 3 + 15 * (time.monotonic() - started)
         asyncio.run(_grant(leader, range(1, LEASES + 1), due_at))
         time.sleep(due_at - 1 - time.monotonic())
-        load = pool.submit(_load, side, {"kind": "put"}, rate=1000, duration=options.seconds or 4)
+        load = pool.submit(_load, side, {"kind": "put"}, rate=1000, duration=options.seconds or 5)
         with side.target.client() as client:
             while client.range("leased/1/", prefix=True, count_only=True).count:
                 time.sleep(0.1)
@@ -174,7 +174,7 @@ def main(argv: Sequence[str] | None = None) -> int:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("case", nargs="?", choices=CASES, help="default: all")
     parser.add_argument("--seconds", type=float, default=0,
-                        help="of load (default: 600 for freeing, 45 for defrag, 4 for leases)")
+                        help="of load (default: 600 for freeing, 45 for defrag, 5 for leases)")
     args = parser.parse_args(argv)
     missed = False
     print("| case | figure | value | at most | |\n|---|---|---|---|---|")

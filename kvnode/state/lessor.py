@@ -40,7 +40,7 @@ from kvnode.state.debt import Debt
 
 CHECKPOINT_SECONDS = 300       # etcd's interval: longer leases are checkpointed this often
 REVOKES_FIRST = 100            # in a batch, until it is known how many keys the due leases have
-BATCH_DELETES = 2000           # leases and their keys that a batch aims for: 14 ms to apply
+BATCH_DELETES = 1000           # leases and their keys that a batch aims for: 7 ms to apply
 BATCH_US_MAX = 1_000_000       # the longest wait for a batch, which the CORRUPT alarm may refuse
 CHECKPOINTS_MAX = 1000         # in one proposal, as etcd
 STALL_US = 500_000             # a longer gap between ticks is a pause
@@ -184,6 +184,13 @@ class Lessor:
     def is_behind(self) -> bool:
         """Whether `work` should be called without waiting for the next tick."""
         return self._batch.is_full and self._batch.is_applied
+
+    def rest_us(self, now: int) -> int:
+        """Returns how long to wait before `work`, once the lessor `is_behind`.
+
+        It is as long as the batch took, so that slower members keep up. Grants cancel it.
+        """
+        return 0 if self._debt.is_due else self.time(now) - self._batch.proposed_at
 
     def work(self, now: int) -> list[Work]:
         """Returns the revokes and checkpoints that are due."""

@@ -210,7 +210,7 @@ def next_batch(world: World, keys: int = 0) -> int:
     return len(work.ids)
 
 
-@pytest.mark.parametrize(("leases", "keys", "batches"), [(30_000, 1, 33), (500, 399, 81)])
+@pytest.mark.parametrize(("leases", "keys", "batches"), [(30_000, 1, 62), (500, 199, 81)])
 def test_batches_follow_each_other_and_delete_a_bounded_number_of_keys(
     leases: int, keys: int, batches: int
 ) -> None:
@@ -222,11 +222,13 @@ def test_batches_follow_each_other_and_delete_a_bounded_number_of_keys(
     assert counts[0] == REVOKES_FIRST and max(counts[1:]) * (1 + keys) <= BATCH_DELETES
 
 
-def test_grants_do_not_outrun_expiry() -> None:
+def test_expiry_rests_between_batches_but_grants_do_not_outrun_it() -> None:
     world = overdue(1000)
     next_batch(world)
+    assert world.lessor.rest_us(world.now + 7000) == 7000
     for lease in range(10_000, 20_000):
         world.grant(lease, 0)
+    assert world.lessor.rest_us(world.now + 7000) == 0
     assert next_batch(world) == 11_000 - REVOKES_FIRST and not world.lessor.is_behind
 
 

@@ -91,7 +91,7 @@ class LeaseKeeper:
             self.lessor.on_events(changes.rows, self.loop.clock_us())
             self._publish_counts()
             if self.lessor.is_behind:
-                self.loop.after(0, self.on_tick)    # after the keep-alives of this turn
+                self.loop.after(self.lessor.rest_us(self.loop.clock_us()) / 1e6, self.on_tick)
         elif self.term:
             self.lessor.loading(changes.rows)
         else:
