@@ -69,14 +69,19 @@ class _Starter(Observer):
 
 
 class Side:
-    """One running cluster. Its keys stay from one workload to the next."""
+    """One running cluster. Its keys stay from one workload to the next.
+
+    Close `clients` before the cluster stops, or they wait for it.
+    """
 
     def __init__(self, name: str, cluster: Cluster) -> None:
         self.name = name
         self.cluster = cluster
         self.node = cluster.nodes[0]
         self.target = Target(name, urls_of(cluster.nodes), TIMEOUT_SECONDS)
-        self.sandbox = Sandbox(self.target, parent="/registry/", compact=True, keep=True)
+        self.clients = ExitStack()
+        self.sandbox = self.clients.enter_context(
+            Sandbox(self.target, parent="/registry/", compact=True, keep=True))
 
     def pause(self) -> None:
         """Stops all processes until `resume`."""
@@ -162,7 +167,7 @@ def running(
         stack.callback(cluster.kill)
         cluster.start()
         side = Side("etcd" if is_etcd else name, cluster)
-        stack.enter_context(side.sandbox)
+        stack.enter_context(side.clients)
         for node in cluster.nodes:
             stack.callback(send_signal, node, signal.SIGCONT)
         yield side

@@ -48,6 +48,7 @@ def load(options: Options, part: float, value_size: int) -> Iterator[Row]:
             before = device_bytes(options.folder)
             ((one,),) = Pair(options, [side], value_size).loads
             used = side.node.memory()
+            side.clients.close()
             seconds = one.turn.operations["load"].seconds + side.node.stop()
             return Loaded(options.keys / seconds, (device_bytes(options.folder) - before) / MIB,
                           (used.pss_anon + used.pss_shmem) / MIB)
