@@ -27,6 +27,7 @@ import pytest
 
 from kvnode._core.state.machine import Machine
 from kvnode.base.codes import Kind
+from kvnode.base.errors import KvnodeError
 from kvnode.base.failpoint import FOLDER_VARIABLE, VARIABLE
 from kvnode.client.client import Client
 from kvnode.raft.codec import encode_entries
@@ -302,8 +303,8 @@ class Bench:
             kind = kinds[number % len(kinds)]
             try:
                 self.round(kind, number % full_every == 0, (number + 1) % thorough_every == 0)
-            except Wrong as wrong:
-                raise Wrong(f"cut {number} ({kind}): {wrong}") from None
+            except (Wrong, KvnodeError) as wrong:       # a damaged node may start, and then fail
+                raise Wrong(f"cut {number} ({kind}): {wrong}") from wrong
         self.start()
         self.check(True)
         self.resend = True
