@@ -151,8 +151,8 @@ class Checks:
         """Records the messages and entries from before a quarantine, which remain valid."""
         node = member.node
         queued = [*node.messages, *node.messages_after_persist]
-        for writing in member.consensus.entries.in_flight:
-            queued += writing.messages
+        for ready, _, _ in member.consensus.entries.in_flight:
+            queued += ready.messages_after_persist
         self.may_send[member.id] = {encode_message(message) for message in queued}
         self.held_upto[member.id] = node.log.last_index
 
