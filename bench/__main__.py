@@ -59,7 +59,7 @@ def main() -> None:
     parser.add_argument("groups", nargs="*", help=", ".join(GROUPS))
     parser.add_argument("--large", action="store_true", help="run the other groups by default")
     parser.add_argument("--keys", type=int, default=FULL_KEYS)
-    parser.add_argument("--seconds", type=float, default=15.0, help="the length of a turn")
+    parser.add_argument("--seconds", type=float, default=10.0, help="the length of a turn")
     parser.add_argument("--rounds", type=int, default=3)
     parser.add_argument("--dir", type=Path, default=ROOT / "build", help="for the servers' data")
     parser.add_argument("--node-flag", action="append", default=[], help="for kvnode serve")

@@ -68,7 +68,7 @@ def puts_beside_catch_up(options: Options) -> Iterator[Row]:
         away.kill()
         pair.rewrite(side, options.keys // 2, urls=urls_of([leader]))
         one = side.run_beside(partial(away.start, START_SECONDS), pair.workload(
-            PUTS, rate=500, duration=2 * options.seconds), urls=urls_of([leader]))
+            PUTS, rate=500, duration=3 * options.seconds), urls=urls_of([leader]))
         while _applied(side, away) < _applied(side, leader):
             time.sleep(0.1)
         return one

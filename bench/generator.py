@@ -63,7 +63,7 @@ def _turn(side: Side, *words: str) -> Turn:
 
 def cpu(options: Options) -> Iterator[Row]:
     """Both tools send the same puts to kvnode. Python's start-up is left out."""
-    total = int(7000 * options.seconds)
+    total = int(10_000 * options.seconds)
 
     def theirs() -> float:
         _, usage = execute(
@@ -108,7 +108,7 @@ def throughput(options: Options, server: str) -> Iterator[Row]:
 
 def memory(options: Options) -> Iterator[Row]:
     """With the default --seconds, this compares ten minutes with one."""
-    short, long = 4 * options.seconds, 40 * options.seconds
+    short, long = 6 * options.seconds, 60 * options.seconds
     with running(options, "kvnode") as side:
         command = _command(side, "ycsb-d", "--verify", "--streams=1", "--rate=20000",
                            f"--key-space-size={options.keys // 10}")

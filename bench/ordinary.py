@@ -38,8 +38,8 @@ def idle_cpu(options: Options) -> Iterator[Row]:
 
 
 def light_load(options: Options) -> Iterator[Row]:
-    """Its turns are twice as long, because a quiet kvnode flushes only every 30 s."""
-    seconds = 2 * options.seconds
+    """Its turns are three times as long, because a quiet kvnode flushes only every 30 s."""
+    seconds = 3 * options.seconds
     results = ordinary_cluster(options).run(
         {"read": {"kind": "range"}, "put": {"kind": "put"}}, rate=200, clients=99, duration=seconds,
         warm_up=0)

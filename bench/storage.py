@@ -66,7 +66,7 @@ def load(options: Options, part: float, value_size: int) -> Iterator[Row]:
 def compacted_puts(options: Options, part: float, value_size: int) -> Iterator[Row]:
     """A turn has three compactions. The warm-up has one more, so the cleaning is under way."""
     options = options.scaled(part)
-    every = 2 * options.seconds / 3
+    every = options.seconds
     operations = PUTS | {"compact": {"kind": "compact", "every": every}}
     with both_running(options) as sides:
         results = Pair(options, sides, value_size).run(
