@@ -1,4 +1,4 @@
-"""The work for a folder does not grow with its keys. `make bench-large` measures the time."""
+"""The work for a folder does not grow with its keys. `make bench ARGS=console` measures it."""
 
 from __future__ import annotations
 
