@@ -88,10 +88,11 @@ def pytest_xdist_make_scheduler(config: pytest.Config, log: Producer) -> Schedul
 def seconds_of(item: pytest.Item) -> float:
     """Returns a long test's expected duration on an idle machine, or 0 for other tests.
 
-    The duration comes from its mark, such as `@pytest.mark.slow(seconds=200)`.
+    The duration comes from its mark, such as `@pytest.mark.slow(seconds=200)`. If it has several,
+    from its parameters for example, the longest counts.
     """
-    mark = item.get_closest_marker("slow") or item.get_closest_marker("clients")
-    return float(mark.kwargs.get("seconds", LONG_SECONDS)) if mark else 0.0
+    marks = [*item.iter_markers("slow")] or [*item.iter_markers("clients")]
+    return max((float(mark.kwargs.get("seconds", LONG_SECONDS)) for mark in marks), default=0.0)
 
 
 def pytest_itemcollected(item: pytest.Item) -> None:

@@ -8,18 +8,14 @@ as FLAKY, so it depends on chance, timing or other tests.
 
 from __future__ import annotations
 
-import math
 import subprocess
 import sys
-import time
 from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
 
 RETRIES_MAX = 3
-
-deadline = math.inf   # monotonic time at which a running retry is treated as failed
 
 _failed: dict[str, None] = {}   # ordered set of test names
 
@@ -44,10 +40,4 @@ def pytest_sessionfinish(session: pytest.Session) -> Iterator[None]:
 
 def passes(name: str, folder: Path) -> bool:
     """Runs one test in a separate process and returns whether it passed."""
-    left = None if deadline == math.inf else deadline - time.monotonic()
-    try:
-        done = subprocess.run([sys.executable, "-m", "pytest", name], cwd=folder, timeout=left)
-    except subprocess.TimeoutExpired:
-        print(f"no time is left for {name}")
-        return False
-    return done.returncode == 0
+    return subprocess.run([sys.executable, "-m", "pytest", name], cwd=folder).returncode == 0

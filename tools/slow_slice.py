@@ -6,7 +6,8 @@
 The tests are shuffled by the hash and run sequentially. Each declares its duration with
 `@pytest.mark.slow(seconds=...)` (see tests/conftest.py). A test starts only if twice that time
 remains, to allow for a retry (`tools/again.py`). On a busy machine, the estimates are scaled up by
-how much the earlier tests overran. Exits with pytest's status.
+how much the earlier tests overran. A test that has started keeps its usual timeout, so the deadline
+never fails it. Exits with pytest's status.
 
 The shards of one hash contain every test once. A shard fails if it has to leave out a test.
 """
@@ -28,7 +29,7 @@ SECONDS_MAX = 300   # of one test; it and its retry must fit into MINUTES, with 
 
 
 class Slice:
-    """A pytest plugin that shuffles the tests and enforces the deadline."""
+    """A pytest plugin that shuffles the tests and starts those that fit."""
 
     def __init__(self, name: str, deadline: float, shard: int = 0, shards: int = 1) -> None:
         self.name = name
@@ -56,8 +57,6 @@ class Slice:
             if began + 2 * needed > end:
                 self.left_out += 1
                 continue
-            # The timeout enforces the deadline even if the test hangs.
-            item.add_marker(pytest.mark.timeout(end - needed - began), append=False)
             item.config.hook.pytest_runtest_protocol(item=item, nextitem=None)
             spent = time.monotonic() - began
             declared, took = declared + seconds, took + spent
@@ -83,8 +82,8 @@ def main() -> int:
     parser.add_argument("-k", default="", help="only the tests that match, as in pytest")
     options = parser.parse_args()
     print(f"running slow tests for {options.minutes:g} minutes, seed {options.hash}", flush=True)
-    again.deadline = time.monotonic() + options.minutes * 60
-    one = Slice(options.hash, again.deadline, options.shard, options.shards)
+    deadline = time.monotonic() + options.minutes * 60
+    one = Slice(options.hash, deadline, options.shard, options.shards)
     status = pytest.main(
         ["-vv", "-m", "(slow or clients) and not deploy", "-k", options.k, "-rs", "--durations=10"],
         plugins=[one, again])

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import math
 import subprocess
 import sys
 from pathlib import Path
@@ -126,28 +125,26 @@ def test_a_slice_ends_in_time(monkeypatch: pytest.MonkeyPatch) -> None:
     class LongTest:
         """The part of a pytest item that the slice uses."""
 
-        def __init__(self, stated: float, takes: float = 0.0) -> None:
-            self.stated, self.takes, self.limit, self.nodeid = stated, takes, 0.0, f"test_{stated}"
+        def __init__(self, stated: float, takes: float = 0.0, fails: bool = False) -> None:
+            self.stated, self.takes, self.fails = stated, takes, fails
+            self.nodeid = f"test_{stated}"
             self.config = SimpleNamespace(hook=self)
 
-        def get_closest_marker(self, name: str) -> pytest.Mark:
-            return pytest.mark.slow(seconds=self.stated).mark
-
-        def add_marker(self, mark: pytest.MarkDecorator, append: bool) -> None:
-            self.limit = mark.args[0]
+        def iter_markers(self, name: str) -> list[pytest.Mark]:
+            return [pytest.mark.slow(seconds=seconds).mark for seconds in (1, self.stated)]
 
         def pytest_runtest_protocol(self, item: LongTest, nextitem: None) -> None:
             nonlocal now
-            started.append((self.stated, self.limit))
-            now += min(self.takes, self.limit)
-            session.testsfailed += self.takes > self.limit
+            started.append(self.stated)
+            now += self.takes
+            session.testsfailed += self.fails
 
     session.items = [
         LongTest(51), LongTest(10, takes=20),
         LongTest(21),   # would take 42 s at the pace of the previous test
-        LongTest(10, takes=math.inf), LongTest(1),
+        LongTest(10, takes=60, fails=True),
+        LongTest(1),    # the last 20 s are for the retry
     ]
     one = slow_slice.Slice("12345678", deadline=100)
     one.pytest_runtestloop(session)
-    assert started == [(10, 90), (10, 60)] and one.left_out == 3
-    assert now == 80, "20 seconds must remain to retry the failed test"
+    assert started == [10, 10] and one.left_out == 3
