@@ -136,6 +136,9 @@ def open_native_listeners(config: Config) -> dict[str, list[socket.socket]]:
             sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
             sock.bind(place)
             sock.listen(1024)
+            # All gateways wake up for a connection. Those that don't get it must not wait in
+            # `accept`, because that thread of libzmq also carries their links to other processes.
+            sock.setblocking(False)
             opened[real_url(url, address, sock)] = [sock]
         except OSError as error:
             text = f"can't listen on {url}: {error.strerror or error}"

@@ -99,7 +99,7 @@ def test_a_stopped_gateway_delays_neither_writes_nor_flushes(tmp_path: Path) -> 
     with small_node(tmp_path, "--gateways=2") as node, Client(node.endpoint, timeout=60) as client:
         client.put(b"k", b"first")
         pids = node.process_ids()
-        stopped = pids["gateway-1"]     # the first one has the native port
+        stopped = pids["gateway-1"]     # the client leaves it, if it was connected there
         wait_until("its tables", lambda: mapped_tables(stopped))
         os.kill(stopped, signal.SIGSTOP)
         try:
