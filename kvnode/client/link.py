@@ -19,7 +19,7 @@ from kvnode._core.client.forks import current_process
 from kvnode.base.codes import Kind
 from kvnode.base.errors import CallerError, PeerError, UnavailableError, UncertainError
 from kvnode.client.addresses import Addresses
-from kvnode.client.credentials import Credentials, Login
+from kvnode.client.credentials import TOKEN_REFUSED, Credentials, Login
 from kvnode.client.endpoints import Endpoint
 from kvnode.client.futures import wait_next
 from kvnode.client.results import decode
@@ -30,6 +30,8 @@ SILENT_HEARTBEATS = 3
 """A member is lost if nothing arrives from it before this many heartbeats."""
 FAILURES_RESET_SECONDS = 10.0
 """After this long without a failure, the next failure counts as the first."""
+TOKENS_MAX = 3
+"""A stream gives up when this many tokens in a row are refused."""
 IN_DOUBT = "the request may have been executed"
 CLOSED = "the client is closed"
 
@@ -169,6 +171,16 @@ class Link:
 
     def forget_token(self) -> None:
         """Makes the next call or stream log in first."""
+
+    def renew_login(self, code: int, refusals: int) -> bool:
+        """Returns whether a new login may help a refused stream. If so, it forgets the token.
+
+        refusals: how often in a row the stream has been refused, including this time.
+        """
+        renews = code in TOKEN_REFUSED and self._login.renews and refusals < TOKENS_MAX
+        if renews:
+            self.forget_token()
+        return renews
 
     def spawn(self, work: Coroutine[Any, Any, Any]) -> asyncio.Task[Any]:
         """Starts background work, which is cancelled when the link is closed."""

@@ -11,7 +11,7 @@ from collections.abc import AsyncIterator, Coroutine, Iterable, Mapping, Sequenc
 from typing import Any, Protocol, SupportsInt
 
 from kvnode.base.codes import Kind
-from kvnode.base.errors import AppliedError, LockLostError
+from kvnode.base.errors import AppliedError, LockLostError, RequestError
 from kvnode.client import messages, results
 from kvnode.client.arguments import public
 from kvnode.client.link import ConnectionLost, Link
@@ -67,7 +67,7 @@ class Operations:
     async def _stream(self, kind: Kind, body: bytes) -> AsyncIterator[bytes]:
         """Yields the parts of a response. It tries another member until the first has arrived."""
         deadline = None if self._timeout is None else self._link.loop.time() + self._timeout
-        started = False
+        started, refusals = False, 0
         while True:
             try:
                 async with asyncio.timeout_at(deadline):
@@ -80,8 +80,9 @@ class Operations:
                     started = True
                     yield part
                 return
-            except ConnectionLost as error:
-                if started or error.code:
+            except (ConnectionLost, RequestError) as error:
+                refusals += bool(error.code)
+                if started or (error.code and not self._link.renew_login(error.code, refusals)):
                     raise
             finally:
                 stream.close()

@@ -11,6 +11,7 @@ Invariants:
   3. Each creation on a stream has a new ID, so late events for an earlier one are recognized.
   4. A watch never resumes in another history. It fails if the cluster ID has changed, or if a
      linearizable read confirms that the store is behind a revision that the watch has seen.
+  5. An open watch is on the stream whether or not anyone reads it, unless its buffer is full.
 """
 
 from __future__ import annotations
@@ -23,7 +24,7 @@ from contextlib import asynccontextmanager, suppress
 from typing import Any, Self
 from weakref import WeakValueDictionary
 
-from kvnode.base.codes import STATUS, Code, Grpc, Kind
+from kvnode.base.codes import STATUS, Grpc, Kind
 from kvnode.base.errors import (
     CallerError,
     CompactedError,
@@ -40,15 +41,14 @@ from kvnode.client.results import Event, Header, WatchResult
 
 WAITING_BYTES_MAX = 64 << 20
 """A watch buffers this much for a slow reader. Then it pauses until everything has been read."""
+KEY_VALUE_BYTES = 400
+"""The memory that a decoded event or its prev_kv takes, in addition to its bytes on the wire."""
 PROGRESS_SECONDS = 60.0
 """How often idle watches request the store's revision, so that compaction doesn't overtake them."""
 PAUSE_SECONDS = 0.05, 5.0
 """The first and the longest pause before reopening a stream that ended right after it opened."""
-TOKENS_MAX = 3
-"""A watch gives up when this many tokens in a row are refused."""
 
 _PROGRESS_REQUEST = b"\x1a\0"
-_OLD_TOKEN = Code.INVALID_AUTH_TOKEN, Code.AUTH_OLD_REVISION
 
 
 class WatchStream:
@@ -65,7 +65,7 @@ class WatchStream:
         self._watches: WeakValueDictionary[int, AsyncWatch] = WeakValueDictionary()
         self._creating: deque[int] = deque()   # IDs of unanswered create requests, in order
         self._last_id = 0
-        self._refusals = 0      # since the last successful creation
+        self._refusals = 0      # of tokens, in a row
         self._stream: Stream | None = None
         self._confirmed = 0     # the store's revision, if it was read since the stream was opened
         self._task: Any = None
@@ -166,9 +166,9 @@ class WatchStream:
         if response.canceled:
             error = refusal(response)
             self._refusals += 1
-            if error.code in _OLD_TOKEN and self._refusals < TOKENS_MAX:
-                self.link.forget_token()
+            if self.link.renew_login(error.code, self._refusals):
                 raise ConnectionLost(error.text)    # all watches resume on a new stream
+            self._refusals = 0
             watch._end(error)
         elif response.created:
             self._refusals = 0
@@ -259,10 +259,19 @@ class AsyncWatch(AsyncResource, AsyncIterator[Event]):
         return self.created_at != 0 and not self._link.inherited
 
     async def open(self) -> Self:
-        """Fixes the revision at which the watch starts. Idempotent."""
-        if not self._next:
-            header = await self._read_header(self._stream.timeout)
-            self._next = self._next or header.revision + 1
+        """Starts the watch, and waits until a member serves it. Idempotent.
+
+        Errors: RequestError if the server refuses it. UnavailableError if it starts from now and no
+        member responds. A watch with a start revision keeps trying in the background instead.
+        """
+        await self._fix_start()
+        try:
+            with suppress(TimeoutError, CompactedError, StoreReplacedError):    # left to the reader
+                async with asyncio.timeout(self._stream.timeout):
+                    await self._wait_connected()
+        except BaseException:
+            self._leave()
+            raise
         return self
 
     async def close(self) -> None:
@@ -288,6 +297,12 @@ class AsyncWatch(AsyncResource, AsyncIterator[Event]):
         self._events.clear()
         return events
 
+    async def _fix_start(self) -> None:
+        """Turns "from now" into a revision."""
+        if not self._next:
+            header = await self._read_header(self._stream.timeout)
+            self._next = self._next or header.revision + 1
+
     async def _read_header(self, timeout: float | None) -> Header:
         """Returns the header of a linearizable read."""
         key = self._key or (b"\0" if self._range_end else b"")      # a range may start at ""
@@ -312,7 +327,7 @@ class AsyncWatch(AsyncResource, AsyncIterator[Event]):
 
     async def _wait(self, timeout: float | None = None) -> bool:
         """Waits until there are events. Returns False if the watch is closed instead."""
-        await self.open()
+        await self._fix_start()
         async with event_timeout(self._timeout if timeout is None else timeout):
             while not self._events and not self._closed:
                 await self._wait_news()
@@ -327,7 +342,6 @@ class AsyncWatch(AsyncResource, AsyncIterator[Event]):
         if self._error is not None:
             raise self._error
         self._link.check_open()
-        self._waiting_bytes = 0
         if not self.id:
             self._stream.add(self)
         await wait_next(self._changed)
@@ -357,7 +371,11 @@ class AsyncWatch(AsyncResource, AsyncIterator[Event]):
         if not response.events:
             self._on_progress(response.revision)
             return
-        self._waiting_bytes += size
+        if not self._events and not self._partial:
+            self._waiting_bytes = 0
+        *_, prev_kv = self._options
+        key_values = len(response.events) * (1 + prev_kv)
+        self._waiting_bytes += size + key_values * KEY_VALUE_BYTES
         self._seen = max(self._seen, response.revision)
         events = self._partial
         events += response.events

@@ -12,7 +12,7 @@ from tests.support.node import Node
 
 @pytest.fixture(scope="module")
 def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Node]:
-    with Node(tmp_path_factory.mktemp("node")) as started:
+    with Node(tmp_path_factory.mktemp("node"), "--bcrypt-cost=4") as started:
         yield started
 
 

@@ -92,7 +92,7 @@ def test_closing_ends_calls_that_wait_for_a_member(scheme: str) -> None:
     with socket.create_server(("127.0.0.1", 0)) as silent, ThreadPoolExecutor() as pool:
         client = Client(f"{scheme}://127.0.0.1:{silent.getsockname()[1]}", timeout=None)
         calls = [pool.submit(client.get, "a"), pool.submit(client.lock("a").acquire),
-                 pool.submit(next, client.watch("a", start_revision=1)),
+                 pool.submit(client.watch, "a", start_revision=1),
                  pool.submit(next, client.snapshot())]
         with silent.accept()[0]:
             client.close()

@@ -80,13 +80,14 @@ def test_progress_that_may_be_older_than_a_watch_does_not_skip_its_events(
 ) -> None:
     """etcd's response to a creation can overtake a progress notification for the other watches."""
     async def case(member: Member) -> None:
-        async with AsyncWatch(WatchStream(member), b"k", start_revision=5) as watch:
-            reader = asyncio.create_task(watch.take())
-            id = (await member.creation()).watch_id
-            for response in (pb.WatchResponse(header={"revision": 9}, watch_id=id, created=True),
-                             pb.WatchResponse(header={"revision": notified}, watch_id=-1), None):
-                member.responses.put_nowait(response)
-            assert (await member.creation()).start_revision == resumed_at
+        watch = AsyncWatch(WatchStream(member), b"k", start_revision=5)
+        reader = asyncio.create_task(watch.take())
+        id = (await member.creation()).watch_id
+        for response in (pb.WatchResponse(header={"revision": 9}, watch_id=id, created=True),
+                         pb.WatchResponse(header={"revision": notified}, watch_id=-1), None):
+            member.responses.put_nowait(response)
+        assert (await member.creation()).start_revision == resumed_at
+        await watch.close()
         assert await reader == []
 
     play(case)
