@@ -1,11 +1,11 @@
 #!/bin/sh
 # Installs the Debian packages that some slow tests need in CI, for network faults, clock jumps,
-# disk failures, reports and third-party client stubs. Without permission to install, it lists the
-# missing packages, and the tests that need them are skipped.
+# disk failures, reports, encrypted backups and third-party client stubs. Without permission to
+# install, it lists the missing packages, and the tests that need them are skipped.
 set -eu
 missing=
 for pair in ip:iproute2 iptables:iptables strace:strace faketime:faketime protoc:protobuf-compiler \
-    mkfs.ext4:e2fsprogs chromium:chromium; do
+    mkfs.ext4:e2fsprogs chromium:chromium age:age zstd:zstd; do
   command -v "${pair%%:*}" >/dev/null || missing="$missing ${pair#*:}"
 done
 [ -n "$missing" ] || exit 0

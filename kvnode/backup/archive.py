@@ -2,8 +2,8 @@
 
 Callers: backup/job, cli/backup.
 
-    2026-12-21T020000Z-9f3a/00000-<SHA-256>.zst    a part: PART_BYTES of the snapshot, compressed
-                            00001-<SHA-256>.zst    and named by the checksum of its plain bytes
+    2026-12-21T020000Z-9f3a/00000-<SHA-256>.zst    a part: PART_BYTES of the snapshot, packed
+                            00001-<SHA-256>.zst    by backup/packing
     2026-12-21T020000Z-9f3a.json                   the manifest, which lists the parts in order
 
 `cat 2026-12-21T020000Z-9f3a/* | zstd -d` gives the snapshot, in etcd's format.
@@ -12,37 +12,34 @@ Invariants:
   1. The manifest is written after all parts have been read back and verified, and is removed before
      them. A folder without a manifest is an interrupted or running backup.
   2. The parts of an unfinished backup may be copied, but are not removed until they are a day old.
-     So concurrent runs don't interfere, and a retry does not upload unchanged parts again.
-  3. Only one part and its compressed form are in memory at a time.
+     So concurrent runs don't interfere, and a retry does not upload unchanged parts again,
+     unless they are encrypted.
+  3. Only one part and its packed form are in memory at a time.
   4. A manifest is input. It counts as damaged unless it names its own folder, and parts in there.
 """
 
 from __future__ import annotations
 
-import hashlib
 import json
 import re
 import secrets
-import sys
 import time
 from collections.abc import Iterator
+from contextlib import contextmanager
 from dataclasses import asdict, dataclass, replace
 from typing import BinaryIO
 
+from kvnode.backup.encryption import Keys
+from kvnode.backup.packing import SUFFIX, PackedFiles, is_encrypted
 from kvnode.backup.storage import Storage
 from kvnode.base.errors import CorruptionError
 from kvnode.base.limits import MIB
-
-if sys.version_info >= (3, 14):
-    from compression import zstd
-else:
-    from backports import zstd
 
 PART_BYTES = 8 * MIB
 ABANDONED_SECONDS = 86_400.0
 _MANIFEST = ".json"
 _NAME = re.compile(r"\d{4}-\d\d-\d\dT\d{6}Z-[0-9a-f]{4}")
-_PART = re.compile(r"[0-9]+-[0-9a-f]{64}\.zst")
+_PART = re.compile("[0-9]+" + SUFFIX)
 
 
 @dataclass(frozen=True)
@@ -65,6 +62,10 @@ class Backup:
     name: str = ""
     parts: tuple[str, ...] = ()
 
+    @property
+    def encrypted(self) -> bool:
+        return any(map(is_encrypted, self.parts))
+
 
 def _decode_manifest(name: str, data: bytes) -> Backup:
     """Checks invariant 4. Errors: ValueError, TypeError, KeyError, RecursionError."""
@@ -82,11 +83,21 @@ def _decode_manifest(name: str, data: bytes) -> Backup:
     return backup
 
 
+@contextmanager
+def _must_exist(path: str) -> Iterator[None]:
+    try:
+        yield
+    except FileNotFoundError:
+        raise CorruptionError("this part is missing", path) from None
+
+
 class Archive:
     """The backups in one storage. Every method may raise the storage's errors."""
 
-    def __init__(self, storage: Storage) -> None:
+    def __init__(self, storage: Storage, keys: Keys | None = None) -> None:
         self.storage = storage
+        self.keys = keys or Keys()
+        self.files = PackedFiles(storage, self.keys)
 
     def backups(self) -> list[Backup]:
         """Returns the complete backups, oldest first.
@@ -113,11 +124,11 @@ class Archive:
         name = f"{moment}-{secrets.token_hex(2)}"
         parts: list[str] = []
         while data := file.read(PART_BYTES):
-            part = f"{len(parts):05}-{hashlib.sha256(data).hexdigest()}.zst"
+            part, stored = self.files.pack(f"{len(parts):05}", data)
             try:
                 self.storage.copy(f"{known[part]}/{part}", f"{name}/{part}")
             except (KeyError, FileNotFoundError):
-                self.storage.write(f"{name}/{part}", zstd.compress(data))
+                self.storage.write(f"{name}/{part}", stored)
             parts.append(part)
         backup = replace(manifest, name=name, parts=tuple(parts))
         self.verify(backup)
@@ -125,25 +136,29 @@ class Archive:
         return backup
 
     def read(self, backup: Backup) -> Iterator[bytes]:
-        """Yields the snapshot in verified parts. Errors: CorruptionError."""
+        """Yields the snapshot in verified parts. Errors: CorruptionError, NoKeyError."""
         for part in backup.parts:
-            path = f"{backup.name}/{part}"
-            try:
-                data = zstd.ZstdDecompressor().decompress(self.storage.read(path), PART_BYTES)
-            except FileNotFoundError:
-                raise CorruptionError("this part is missing", path) from None
-            except zstd.ZstdError as error:
-                raise CorruptionError(f"this part cannot be decompressed ({error})", path) from None
-            if f"-{hashlib.sha256(data).hexdigest()}." not in part:
-                raise CorruptionError("this part does not match its checksum", path)
+            with _must_exist(path := f"{backup.name}/{part}"):
+                data = self.files.read(path, PART_BYTES)
             yield data
 
-    def verify(self, backup: Backup) -> None:
-        """Reads and checks a whole backup. Errors: CorruptionError."""
+    def verify(self, backup: Backup) -> bool:
+        """Reads and checks a whole backup. Errors: CorruptionError, NoKeyError for a wrong key.
+
+        Returns False if it could check only the checksums, because there is no private key.
+        """
         if not backup.cluster:
             raise CorruptionError("the manifest is invalid; remove it", backup.name + _MANIFEST)
-        if sum(map(len, self.read(backup))) != backup.bytes:
+        if readable := self.keys.decrypts or not backup.encrypted:
+            complete = sum(map(len, self.read(backup))) == backup.bytes
+        else:
+            for part in backup.parts:
+                with _must_exist(path := f"{backup.name}/{part}"):
+                    self.files.check(path)
+            complete = len(backup.parts) == -(-backup.bytes // PART_BYTES)
+        if not complete:
             raise CorruptionError("the backup's size does not match its manifest", backup.name)
+        return readable
 
     def keep(self, count: int, newest: Backup) -> list[Backup]:
         """Removes all but the last `count` backups of a cluster, and returns the removed ones.

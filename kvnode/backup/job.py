@@ -29,12 +29,13 @@ PAUSE_SECONDS = 60.0
 PAUSE_SECONDS_MAX = 3600.0
 
 
-def scratch(destination: str) -> BinaryIO:
+def scratch(destination: str = "") -> BinaryIO:
     """Returns an anonymous temporary file for data that is on its way to a path or a URL.
 
     It is in TMPDIR, /var/tmp, the destination or /tmp. If none is writable, it is in memory.
     """
-    near = [] if "://" in destination else [Path(destination), *Path(destination).parents]
+    local = destination and "://" not in destination
+    near = [Path(destination), *Path(destination).parents] if local else []
     existing = [str(path) for path in near if os.path.isdir(path)]
     if folder := temporary_folder("/var/tmp", *existing[:1], "/tmp"):
         return cast(BinaryIO, tempfile.TemporaryFile(dir=folder))
@@ -52,7 +53,8 @@ def take(client: Client, archive: Archive) -> Backup:
     taken = int(time.time())
     # A partitioned member may be stale, so get the current revision with a linearizable read.
     now = client.range(NO_KEY).header
-    with scratch(archive.storage.place) as file:
+    # The plain snapshot must not touch the disk that holds encrypted backups.
+    with scratch("" if archive.keys.encrypts else archive.storage.place) as file:
         receive(client.snapshot(), file)
         with closing(source_of(file)) as source:
             found = source.summary()

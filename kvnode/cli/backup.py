@@ -12,8 +12,9 @@ from datetime import UTC, datetime
 from typing import TYPE_CHECKING, NoReturn
 
 from kvnode.base.errors import CorruptionError, KvnodeError
+from kvnode.cli.backup_flags import ENCRYPT_TO, IDENTITY, open_archive
 from kvnode.cli.cluster_view import human_bytes
-from kvnode.cli.fault import EXIT_ARGS, EXIT_ERROR, Fault, hint_for
+from kvnode.cli.fault import EXIT_ERROR, Fault, hint_for
 from kvnode.cli.flags import Args, Flag, choice, command, number, positional
 from kvnode.cli.printing import duration, report, write_line
 from kvnode.cli.session import client_command, connect, parse_seconds
@@ -27,20 +28,12 @@ _CALL_SECONDS = 30.0
 _PLACE = Flag("to from", "A directory, or a URL such as s3://bucket/folder", metavar="PLACE")
 
 
-def _archive(place: str) -> Archive:
-    if not place:
-        raise Fault("no backup location is given", EXIT_ARGS, "add --to /var/backups/kvnode")
-    from kvnode.backup.archive import Archive
-    from kvnode.backup.storage import open_storage
-
-    return Archive(open_storage(place))
-
-
 @client_command(
     "[list|verify|restore]",
     _PLACE,
     Flag("every", "Keep running and back up at this interval, such as 6h", metavar="DURATION"),
     number("keep", "Number of verified backups of this cluster to keep (0 = all)  [0]", 0, least=0),
+    ENCRYPT_TO,
 )
 def take(args: Args) -> None:
     """Takes a compressed backup, and verifies it by reading it back.
@@ -53,6 +46,8 @@ def take(args: Args) -> None:
     For s3://, set AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY and AWS_REGION. For a provider other
     than Amazon, also set AWS_ENDPOINT_URL.
 
+    With --encrypt-to, the job needs no private key, and verifies the checksums of what it stored.
+
     TMPDIR [/var/tmp] needs space for the cluster's data. If it is read-only, the backup's folder is
     used, or /tmp, or memory. After an interruption, the next backup skips the parts that are
     already stored. The exit status is 0 if the backup is verified.
@@ -60,7 +55,7 @@ def take(args: Args) -> None:
     positional(args, 0, "backup expects list, verify, restore, or only flags",
                "see `kvnode backup --help`")
     every = args.every and parse_seconds("every", args.every, positive=True)
-    archive = _archive(args.to)
+    archive = open_archive(args.to, args)
     if every:
         _repeat(args, archive, every)
     _take(args, archive)
@@ -118,43 +113,51 @@ def list_backups(args: Args) -> None:
     kvnode backup list --from s3://bucket/folder
     """
     positional(args, 0, "backup list takes no arguments", "give the location with --from PLACE")
-    found = _archive(args.to).backups()
+    found = open_archive(args.to, args).backups()
     if args.write_out == "json":
-        rows = [{k: v for k, v in vars(backup).items() if k != "parts"} for backup in found]
+        rows = [{k: v for k, v in vars(backup).items() if k != "parts"}
+                | {"encrypted": backup.encrypted} for backup in found]
         write_line(json.dumps(rows))
         return
     for backup in found:
         write_line(f"{backup.name}  revisions {backup.compacted} to {backup.revision}, "
-                   f"{human_bytes(backup.bytes)}, cluster {backup.cluster}" if backup.cluster
+                   f"{human_bytes(backup.bytes)}, cluster {backup.cluster}"
+                   f"{', encrypted' * backup.encrypted}" if backup.cluster
                    else f"{backup.name}  damaged")
 
 
-@command("[NAME]...", _PLACE)
+@command("[NAME]...", _PLACE, IDENTITY)
 def verify(args: Args) -> int:
     """Reads and checks the named backups, or all of them.
 
-    The exit status is 1 if a backup is damaged or there are no backups.
+    Without --identity, it checks only the checksums of an encrypted backup. The exit status is 1 if
+    a backup is damaged, if the identity does not decrypt one, or if there are no backups.
 
     kvnode backup verify --from /var/backups/kvnode
     """
-    archive = _archive(args.to)
+    from kvnode.backup.encryption import NoKeyError
+
+    archive = open_archive(args.to, args)
     found = archive.backups()
     if args.positional:
         found = [_named(found, name) for name in args.positional]
     elif not found:
         raise Fault(f"there is no backup in {args.to}")
-    damaged = 0
+    failed = 0
     for backup in found:
         try:
-            archive.verify(backup)
-            write_line(f"{backup.name}: intact")
+            how = "" if archive.verify(backup) else " by its checksums; --identity also decrypts it"
+            write_line(f"{backup.name}: intact{how}")
         except CorruptionError as error:
-            damaged += 1
+            failed += 1
             report(f"{backup.name}: damaged: {error}")
-    return EXIT_ERROR if damaged else 0
+        except NoKeyError as error:
+            failed += 1
+            report(f"{backup.name}: {error}")
+    return EXIT_ERROR if failed else 0
 
 
-@command("[NAME]", _PLACE, *RESTORE_FLAGS)
+@command("[NAME]", _PLACE, IDENTITY, *RESTORE_FLAGS)
 def restore(args: Args) -> None:
     """Creates a member's data directory from a backup.
 
@@ -166,7 +169,7 @@ def restore(args: Args) -> None:
 
     To restore several members, run it on each machine with the same NAME and --initial-cluster.
     """
-    archive = _archive(args.to)
+    archive = open_archive(args.to, args)
     backup = _wanted(archive.backups(), args)
 
     def download(data_dir: str) -> Source:

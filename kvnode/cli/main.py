@@ -148,7 +148,7 @@ def _run(name: str, words: list[str]) -> int:
     if isinstance(found, Command):
         return found(name, words)
     at = _command_at(words)
-    if "" in found and (at is None or words[at] not in found):
+    if "" in found and (at is None or words[at] not in found.keys() - {""}):
         return found[""](name, words)
     if at is None:
         about = columns({word: command.summary for word, command in found.items()})

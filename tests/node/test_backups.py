@@ -2,8 +2,12 @@
 
 from __future__ import annotations
 
+import os
 import re
 import shlex
+import shutil
+import subprocess
+import sys
 import urllib.request
 from collections.abc import Iterator
 from pathlib import Path
@@ -114,3 +118,21 @@ def test_backup_of_etcd(tmp_path: Path, capfd: pytest.CaptureFixture[str]) -> No
         assert run(["backup", "--to", place, "--endpoints", f"http://{etcd.address}"]) == 0
     output = capfd.readouterr()
     assert output.err == "" and " is verified: revision 1, " in output.out
+
+
+def test_documented_encryption_works_with_the_real_age_and_zstd(
+    cluster: Node, tmp_path: Path
+) -> None:
+    if not (shutil.which("age") and shutil.which("zstd")):
+        pytest.skip("age or zstd is missing: run tools/test_packages.sh")
+    text = (ROOT / "docs" / "encryption.md").read_text().replace("/var/", f"{tmp_path}/")
+    script = "".join(re.findall(r"^```sh\n(.*?)^```", text, re.M | re.S))
+    path = f"{Path(sys.executable).parent}:{os.environ['PATH']}"
+    done = subprocess.run(
+        ["bash", "-euo", "pipefail", "-c", script], cwd=tmp_path, capture_output=True, text=True,
+        env=os.environ | {"KVNODE_ENDPOINTS": f"http://{cluster.address}", "PATH": path},
+        timeout=120)
+    assert done.returncode == 0 and ": intact\n" in done.stdout, done.stderr
+    assert [part.suffix for part in tmp_path.glob("backups/kvnode/*/*")] == [".age"]
+    # A restore checks the hash at the end of the snapshot.
+    assert run(["snapshot", "restore", f"{tmp_path}/backup.db", f"--data-dir={tmp_path}/own"]) == 0

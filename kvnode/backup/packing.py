@@ -1,0 +1,81 @@
+"""Compresses, encrypts and checks the data of an archive. Callers: the rest of backup/.
+
+    STEM-<SHA-256>.zst        `zstd -d` gives the data
+    STEM-<SHA-256>.zst.age    `age -d | zstd -d` gives the data
+
+Invariants:
+  1. Every key, value, author and message reaches the storage through `PackedFiles.pack`. Names and
+     manifests are never encrypted, so they hold only times, revisions and counts.
+  2. The checksum is that of the stored bytes. So checking needs no private key, and the name of an
+     encrypted file can't confirm a guess at its contents.
+  3. A file is checked before it is decrypted. So damage is never reported as a wrong key.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import sys
+
+from kvnode.backup.encryption import Keys
+from kvnode.backup.storage import Storage
+from kvnode.base.errors import CorruptionError
+
+if sys.version_info >= (3, 14):
+    from compression import zstd
+else:
+    from backports import zstd
+
+SUFFIX = r"-[0-9a-f]{64}\.zst(?:\.age)?"
+"""A regular expression for what follows the stem in a file's name."""
+
+
+def is_encrypted(name: str) -> bool:
+    return name.endswith(".age")
+
+
+class PackedFiles:
+    """The files with data in one storage. Every method may raise the storage's errors."""
+
+    def __init__(self, storage: Storage, keys: Keys) -> None:
+        self.storage = storage
+        self.keys = keys
+
+    def pack(self, stem: str, data: bytes) -> tuple[str, bytes]:
+        """Returns the name and the bytes that `write` would store."""
+        stored, extension = zstd.compress(data), ".zst"
+        if self.keys.encrypts:
+            stored, extension = self.keys.encrypt(stored), ".zst.age"
+        return f"{stem}-{hashlib.sha256(stored).hexdigest()}{extension}", stored
+
+    def write(self, stem: str, data: bytes) -> str:
+        """Stores `data`, and returns its name. `stem` may begin with folders."""
+        name, stored = self.pack(stem, data)
+        self.storage.write(name, stored)
+        return name
+
+    def check(self, name: str) -> bytes:
+        """Returns a file's bytes as they are stored, if they match its checksum. It needs no key.
+
+        Errors: FileNotFoundError, CorruptionError.
+        """
+        stored = self.storage.read(name)
+        if f"-{hashlib.sha256(stored).hexdigest()}.zst" not in name:
+            raise CorruptionError("this file does not match its checksum", name)
+        return stored
+
+    def read(self, name: str, bytes_max: int) -> bytes:
+        """Returns the data that was written. A file with more than `bytes_max` counts as damaged.
+
+        Errors: FileNotFoundError, CorruptionError, NoKeyError.
+        """
+        stored = self.check(name)
+        if is_encrypted(name):
+            stored = self.keys.decrypt(stored, name)
+        decompressor = zstd.ZstdDecompressor()
+        try:
+            data: bytes = decompressor.decompress(stored, bytes_max + 1)
+        except zstd.ZstdError as error:
+            raise CorruptionError(f"this file cannot be decompressed ({error})", name) from None
+        if len(data) > bytes_max or not decompressor.eof:
+            raise CorruptionError("this file is too large, or incomplete", name)
+        return data

@@ -1,0 +1,47 @@
+"""The flags of the commands that open an archive. Callers: cli/backup, cli/pipeline."""
+
+from __future__ import annotations
+
+import os
+from typing import TYPE_CHECKING
+
+from kvnode.base.errors import CallerError
+from kvnode.cli.fault import EXIT_ARGS, Fault
+from kvnode.cli.flags import Args, Flag
+
+if TYPE_CHECKING:
+    from kvnode.backup.archive import Archive
+
+
+def _not_empty(text: str) -> str:
+    """An unset variable in a script must not switch the encryption off."""
+    if not text:
+        raise ValueError("it is empty")
+    return text
+
+
+ENCRYPT_TO = Flag("encrypt-to", "Encrypt with age to this public key; repeat it for several",
+                  metavar="RECIPIENT", parse=_not_empty, repeats=True)
+IDENTITY = Flag("identity", "Private key that decrypts; repeat it for several  [$KVNODE_IDENTITY]",
+                metavar="FILE", repeats=True)
+
+
+def open_archive(place: str, args: Args) -> Archive:
+    """Opens a folder or a URL, with the keys of those flags above that the command has.
+
+    Errors: Fault, CallerError.
+    """
+    if not place:
+        raise Fault("no backup location is given", EXIT_ARGS, "add --to /var/backups/kvnode")
+    from kvnode.backup.archive import Archive
+    from kvnode.backup.encryption import Keys
+    from kvnode.backup.storage import open_storage
+
+    recipients = getattr(args, ENCRYPT_TO.name, "")
+    identities = hasattr(args, IDENTITY.name) and (args.identity or os.getenv("KVNODE_IDENTITY"))
+    try:
+        keys = Keys(recipients.split(",") if recipients else (),
+                    identities.split(",") if identities else ())
+    except CallerError as error:
+        raise Fault(str(error), EXIT_ARGS) from None
+    return Archive(open_storage(place), keys)
