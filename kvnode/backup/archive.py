@@ -61,6 +61,10 @@ class Backup:
     """The version of the database format."""
     name: str = ""
     parts: tuple[str, ...] = ()
+    history: str = ""
+    """The history whose change files continue this snapshot, if the archiver took it."""
+    users: int = 0
+    """With `history`: a number that changes whenever the users or roles do."""
 
     @property
     def encrypted(self) -> bool:
@@ -71,11 +75,12 @@ def _decode_manifest(name: str, data: bytes) -> Backup:
     """Checks invariant 4. Errors: ValueError, TypeError, KeyError, RecursionError."""
     row = json.loads(data)
     backup = Backup(**{**row, "parts": tuple(row["parts"])})
-    numbers = backup.taken, backup.revision, backup.compacted, backup.keys, backup.bytes
+    numbers = (backup.taken, backup.revision, backup.compacted, backup.keys, backup.bytes,
+               backup.users)
     if not (
         backup.name == name
         and all(type(number) is int and 0 <= number < 1 << 63 for number in numbers)
-        and all(str.isprintable(text) for text in (backup.cluster, backup.version))
+        and all(str.isprintable(text) for text in (backup.cluster, backup.version, backup.history))
         and all(_PART.fullmatch(part) and part.startswith(f"{at:05}-")
                 for at, part in enumerate(backup.parts))
     ):

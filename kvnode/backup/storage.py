@@ -16,6 +16,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from kvnode.base.errors import CallerError, DiskError
+from kvnode.storage.files import fsync_dir
 from kvnode.storage.whole_file import whole_file
 
 
@@ -45,7 +46,7 @@ class Folder:
 
     def write(self, name: str, data: bytes) -> None:
         path = self.root / name
-        path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
+        _make_folder(path.parent)
         with whole_file(path) as file:
             file.write(data)
 
@@ -60,9 +61,9 @@ class Folder:
         for name in names:
             path = self.root / name
             path.unlink(missing_ok=True)
-            if path.parent != self.root:
-                with suppress(OSError):      # the folder is not empty yet
-                    path.parent.rmdir()
+            with suppress(OSError):      # a folder is not empty yet
+                for folder in Path(name).parents[:-1]:
+                    (self.root / folder).rmdir()
 
     def listing(self, folder: str = "") -> Listing:
         """Lists a folder. A missing folder is empty, and so is a link, which may lead anywhere."""
@@ -74,8 +75,17 @@ class Folder:
                 if entry.is_dir():
                     found.folders.append(entry.name)
                 elif entry.is_file():
-                    found.files[entry.name] = entry.stat().st_mtime
+                    with suppress(FileNotFoundError):       # renamed or removed meanwhile
+                        found.files[entry.name] = entry.stat().st_mtime
         return found
+
+
+def _make_folder(path: Path) -> None:
+    """Creates a folder and its parents durably, unless they exist."""
+    if not path.is_dir():
+        _make_folder(path.parent)
+        path.mkdir(mode=0o700, exist_ok=True)
+        fsync_dir(path.parent)
 
 
 class Bucket:

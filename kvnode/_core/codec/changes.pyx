@@ -1,0 +1,225 @@
+"""Collects a watch's events for the change files of an archive. Callers: backup/, the importer.
+
+A change file holds events as a WatchResponse does, in field 11.
+
+Invariants:
+1. `take` returns only whole revisions, without a hole, wherever the fragments end.
+2. Every collected event has a stamp. One that arrives without gets the time of its arrival.
+"""
+
+from libc.stdint cimport int64_t, uint8_t, uint32_t
+from libc.string cimport memmove, memset
+
+from kvnode._core.bytes.buf cimport (
+    kv_buf, kv_buf_clear, kv_buf_free, kv_buf_trim, kv_put_bytes, kv_put_u8, kv_put_varint,
+    kv_slice, kv_store_be64,
+)
+from kvnode._core.bytes.crc cimport kv_crc32c, kv_crc_init
+from kvnode._core.bytes.protobuf_fields cimport (
+    Fields, bytes_field_size, fields_of, int_field_size, next_field, next_repeated, put_int_field,
+    put_message_field, read_bool, read_bytes, read_int,
+)
+from kvnode._core.bytes.slices cimport bytes_of, slice_of
+
+from kvnode.base.errors import DecodeError, StoreReplacedError
+
+kv_crc_init()
+
+cdef enum:
+    EVENTS = 11
+    STAMP = 1000
+    SPARE_BYTES = 16 << 20     # of a buffer that one large revision has grown
+
+cdef struct Parts:
+    kv_slice key, value
+    int64_t create_revision, version, lease, time_ms
+
+
+cdef bint next_change(Fields *message, Change *out) except -1 nogil:
+    cdef Fields event, kv
+    memset(out, 0, sizeof(Change))
+    if next_repeated(message, EVENTS):
+        event = fields_of(message.data.p, message.data.n)
+        while next_field(&event):
+            read_bool(&event, 1, &out.deleted)
+            read_bytes(&event, 2, &out.kv)
+        kv = fields_of(out.kv.p, out.kv.n)
+        while next_field(&kv):
+            read_int(&kv, 3, &out.revision)
+        if out.revision > 0 and not event.r.bad and not kv.r.bad:
+            return True
+    elif not message.r.bad:
+        return False
+    with gil:
+        raise DecodeError("an event is malformed")
+
+
+cdef Parts parts_of(const Change *change) noexcept nogil:
+    cdef Parts parts
+    cdef kv_slice stamp = kv_slice(NULL, 0)
+    cdef Fields f = fields_of(change.kv.p, change.kv.n)
+    memset(&parts, 0, sizeof(Parts))
+    while next_field(&f):
+        read_bytes(&f, 1, &parts.key)
+        read_int(&f, 2, &parts.create_revision)
+        read_int(&f, 4, &parts.version)
+        read_bytes(&f, 5, &parts.value)
+        read_int(&f, 6, &parts.lease)
+        read_bytes(&f, STAMP, &stamp)
+    f = fields_of(stamp.p, stamp.n)
+    while next_field(&f):
+        read_int(&f, 1, &parts.time_ms)
+    return parts
+
+
+cdef uint32_t add_numbers(uint32_t crc, const Parts *parts) noexcept nogil:
+    cdef uint8_t numbers[32]
+    kv_store_be64(numbers, parts.create_revision)
+    kv_store_be64(numbers + 8, parts.version)
+    kv_store_be64(numbers + 16, parts.lease)
+    kv_store_be64(numbers + 24, parts.time_ms)
+    return kv_crc32c(crc, numbers, 32)
+
+
+cdef uint32_t add_contents(uint32_t crc, const Parts *parts) noexcept nogil:
+    crc = kv_crc32c(add_numbers(crc, parts), parts.key.p, parts.key.n)
+    return kv_crc32c(crc, parts.value.p, parts.value.n)
+
+
+def checksum_at(bytes data not None, int64_t revision):
+    """Returns a checksum of one revision's events, without their stamps. Errors: DecodeError."""
+    cdef Fields message = fields_of(slice_of(data).p, len(data))
+    cdef Change change
+    cdef Parts parts
+    cdef uint32_t crc = 0
+    while next_change(&message, &change) and change.revision <= revision:
+        if change.revision == revision:
+            parts = parts_of(&change)
+            parts.time_ms = 0
+            crc = add_contents(crc, &parts)
+    return crc
+
+
+cdef class ChangeBuffer:
+    """The events of a watch that starts at the revision `first`.
+
+    A revision has two fingerprints. The first covers its events. The second leaves out their keys
+    and values, so it reveals nothing about them. Both are 0 for a revision without events.
+
+    `last` is the newest whole revision. `opening` has the fingerprints of `first` once that is
+    whole, and `closing` those of `last`. Unless `keep_first` is set, the events of `first` are
+    dropped. `size` is the bytes that `take` would return. `stamped` says whether the latest event
+    came with a stamp.
+    """
+
+    cdef readonly int64_t first, last
+    cdef readonly object opening, closing
+    cdef readonly size_t size
+    cdef readonly bint stamped
+    cdef bint keep_first
+    cdef kv_buf events, kv
+    cdef set leases
+    cdef int64_t first_ms, last_ms     # of the whole revisions in `events`
+    # The revision that is being received, or 0:
+    cdef int64_t revision, time_ms
+    cdef uint32_t full_crc, public_crc
+    cdef set new_leases
+
+    def __cinit__(self, int64_t first, bint keep_first):
+        self.first = first
+        self.last = first - 1
+        self.keep_first = keep_first
+        self.leases = set()
+        self.new_leases = set()
+
+    def __dealloc__(self):
+        kv_buf_free(&self.events)
+        kv_buf_free(&self.kv)
+
+    def add(self, bytes response not None, bint fragment, int64_t now_ms):
+        """Adds the events of a WatchResponse, and returns their number.
+
+        Errors: DecodeError; StoreReplacedError if a revision is left out or repeated.
+        """
+        cdef Fields message = fields_of(slice_of(response).p, len(response))
+        cdef Change change
+        cdef Parts parts
+        cdef size_t count = 0
+        while next_change(&message, &change):
+            parts = parts_of(&change)
+            if change.revision != self.revision:
+                self.begin_revision(change.revision, parts.time_ms or now_ms)
+            self.full_crc = add_contents(self.full_crc, &parts)
+            self.public_crc = add_numbers(self.public_crc, &parts)
+            self.stamped = parts.time_ms != 0
+            if self.keep_first or change.revision != self.first:
+                self.append(&change)
+                if parts.lease:
+                    self.new_leases.add(parts.lease)
+            count += 1
+        if count and not fragment:
+            self.end_revision()
+        return count
+
+    def pass_first(self):
+        """Notes that the watch has passed `first`, which may have had no events."""
+        if self.opening is None and not self.revision:
+            self.opening = self.closing = 0, 0
+            self.last = self.first
+
+    def take(self):
+        """Removes the whole revisions. Returns (events, first time, last time, lease IDs)."""
+        taken = (bytes_of(kv_slice(self.events.p, self.size)), self.first_ms, self.last_ms,
+                 self.leases)
+        self.events.n -= self.size
+        if self.events.n:
+            memmove(self.events.p, self.events.p + self.size, self.events.n)
+        else:
+            kv_buf_trim(&self.events, SPARE_BYTES)
+        self.size = self.first_ms = self.last_ms = 0
+        self.leases = set()
+        return taken
+
+    cdef int begin_revision(self, int64_t revision, int64_t time_ms) except -1:
+        if self.revision:
+            self.end_revision()
+        elif revision > self.first:
+            self.pass_first()
+        if revision - 1 != self.last:
+            raise StoreReplacedError(f"its revision {revision} follows {self.last}")
+        self.revision = revision
+        self.time_ms = time_ms
+        self.full_crc = self.public_crc = 0
+        return 0
+
+    cdef int end_revision(self) except -1:
+        self.closing = self.full_crc, self.public_crc
+        if self.opening is None:
+            self.opening = self.closing
+        if self.events.n:
+            self.first_ms = self.first_ms or self.time_ms
+            self.last_ms = self.time_ms
+        self.size = self.events.n
+        self.last = self.revision
+        self.revision = 0
+        if self.new_leases:
+            self.leases |= self.new_leases
+            self.new_leases.clear()
+        return 0
+
+    cdef int append(self, const Change *change) except -1:
+        cdef kv_slice kv = change.kv
+        if not self.stamped:
+            kv_buf_clear(&self.kv)
+            kv_put_bytes(&self.kv, kv.p, kv.n)
+            kv_put_varint(&self.kv, STAMP << 3 | 2)
+            kv_put_u8(&self.kv, <uint8_t>int_field_size(self.time_ms))
+            put_int_field(&self.kv, 0x08, self.time_ms)
+            kv = kv_slice(self.kv.p, self.kv.n)
+        kv_put_u8(&self.events, EVENTS << 3 | 2)
+        kv_put_varint(&self.events, int_field_size(change.deleted) + bytes_field_size(kv.n))
+        put_int_field(&self.events, 0x08, change.deleted)
+        put_message_field(&self.events, 0x12, kv.p, kv.n)
+        if self.events.err or self.kv.err:
+            raise MemoryError
+        return 0
