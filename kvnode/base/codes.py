@@ -116,6 +116,7 @@ class Kind(IntEnum):
     DOWNGRADE = 64, Request(_ETCD + "Maintenance/Downgrade", Need.ROOT)
     RECORD_BACKUP = 65, Request("/kvnodepb.Backups/Record", Need.ROOT)
     HASH = 66, Request(_ETCD + "Maintenance/Hash", Need.ROOT, repeats=True)
+    REVISION_AT = 67, Request("/kvnodepb.History/RevisionAt", Need.USER, repeats=True)
 
 
 REQUESTS: dict[int, Request] = {kind: kind.request for kind in Kind}
@@ -250,6 +251,14 @@ class Code(IntEnum):
     TOO_MUCH_WORK = 66, Grpc.INVALID_ARGUMENT, (
         "kvnode: request reads or writes too much data: split it")
     CONFLICT = 67, Grpc.ABORTED, "kvnode: the compared keys have changed: compare again"
+    TIME_TOO_OLD = 68, Grpc.OUT_OF_RANGE, (
+        "kvnode: that time is before the oldest history: use a later time")
+    TIME_AMBIGUOUS = 69, Grpc.FAILED_PRECONDITION, (
+        "kvnode: that time is ambiguous, because the leader's clock was set back: use a revision")
+    TIME_NOT_ALLOWED = 70, Grpc.INVALID_ARGUMENT, (
+        "kvnode: time_ms is not allowed together with a revision, or in a transaction")
+    MESSAGE_TOO_LONG = 71, Grpc.INVALID_ARGUMENT, (
+        "kvnode: the message is longer than 1,024 bytes: shorten it")
 
 
 STATUS = {code: code.status for code in Code}
