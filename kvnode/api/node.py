@@ -152,6 +152,9 @@ class Node(Protocol):
     def propose(self, kind: int, body: bytes, done: Done, user: int) -> None:
         """Execute a user's encoded request through the log."""
 
+    def read(self, body: bytes, done: Done) -> None:
+        """Execute an encoded RangeRequest with the node's own rights."""
+
     def barrier(self, done: Callable[[int], None]) -> None:
         """Call done(code) once this member has applied every write acknowledged so far."""
 

@@ -185,6 +185,7 @@ BODIES: dict[Kind, Body] = {
     Kind.WATCH: Body(text="more requests may follow; see Streams"),
     Kind.RANGE_STREAM: Body(text="for responses of any size; see Streams"),
     Kind.SNAPSHOT: Body(text="a file in etcd's format; see Streams"),
+    Kind.REVISION_AT: Body(text="the last revision at or before a time"),
     Kind.RECORD_BACKUP: Body(text="every member's /metrics reports the age of the last backup"),
 }
 

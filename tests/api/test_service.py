@@ -29,6 +29,7 @@ def test_every_method_of_every_service_is_listed_once():
         "v3electionpb.Election": 5,
         "kvnodepb.Backups": 1,
         "kvnodepb.Publisher": 1,
+        "kvnodepb.History": 1,
         "kvnodepb.Sessions": 1,
         "grpc.health.v1.Health": 3,
         "grpc.reflection.v1.ServerReflection": 1,

@@ -30,6 +30,7 @@ SERVICES = {
     "v3lockpb.Lock": "Lock Unlock",
     "v3electionpb.Election": "Campaign Proclaim Leader Observe Resign",
     "kvnodepb.Backups": "Record",
+    "kvnodepb.History": "RevisionAt",
     "kvnodepb.Sessions": "End",
     "kvnodepb.Publisher": "Publish",
     "grpc.health.v1.Health": "Check List Watch",

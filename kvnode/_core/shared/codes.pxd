@@ -57,6 +57,7 @@ cdef enum:
     KIND_DOWNGRADE = 64               # etcdserverpb.DowngradeRequest
     KIND_RECORD_BACKUP = 65           # kvnodepb.RecordBackupRequest
     KIND_HASH = 66                    # etcdserverpb.HashRequest
+    KIND_REVISION_AT = 67             # kvnodepb.RevisionAtRequest
 
 cdef enum:
     CODE_OK = 0
@@ -127,7 +128,11 @@ cdef enum:
     CODE_CANCELLED = 65
     CODE_TOO_MUCH_WORK = 66
     CODE_CONFLICT = 67
-    CODE_COUNT = 68
+    CODE_TIME_TOO_OLD = 68
+    CODE_TIME_AMBIGUOUS = 69
+    CODE_TIME_NOT_ALLOWED = 70
+    CODE_MESSAGE_TOO_LONG = 71
+    CODE_COUNT = 72
 # constants: end
 
 cdef enum:

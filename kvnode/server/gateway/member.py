@@ -169,6 +169,9 @@ class Member:
         pending.finish(token, Code.TIMEOUT, result)
         self.turns.soon()
 
+    def read(self, body: bytes, done: Done) -> None:
+        self.requests.read(body, done)
+
     def barrier(self, done: Callable[[int], None]) -> None:
         self.requests.read(_ANY_KEY, lambda code, _: done(code))
 

@@ -1,0 +1,22 @@
+"""The handler of kvnodepb.History. `_core/mvcc/timeline` finds the revision of a time."""
+
+from __future__ import annotations
+
+from google.protobuf.message import Message
+
+from kvnode.api.calls import Reply
+from kvnode.api.node import Node
+from kvnode.proto import kvnodepb_pb2 as kvnodepb
+from kvnode.proto import rpc_pb2 as rpcpb
+
+
+def revision_at(node: Node, request: kvnodepb.RevisionAtRequest, reply: Reply) -> None:
+    """Read nothing at that time, and report the revision that was read."""
+
+    def report(body: bytes) -> Message:
+        found = rpcpb.RangeResponse.FromString(body)
+        return kvnodepb.RevisionAtResponse(header=found.header, revision=found.revision)
+
+    # In a Range, time 0 would mean now.
+    read = rpcpb.RangeRequest(key=b"\0", count_only=True, time_ms=request.time_ms or -1)
+    node.read(read.SerializeToString(), reply.then(report))
