@@ -10,6 +10,7 @@ Invariants:
   3. Addresses are tried in turn. The pause doubles after each failed round, up to
      PAUSE_SECONDS_MAX. Nothing is tried while no call is waiting.
   4. A member that misses one renewal of a lease is left. A short lease can't wait for heartbeats.
+  5. Soon after a member had no leader, a serializable Range accepts any member that responds.
 """
 
 from __future__ import annotations
@@ -21,6 +22,7 @@ from ssl import SSLContext
 from typing import Any
 
 from kvnode._core.client.grpc_calls import LOST, UNPROCESSED
+from kvnode._core.codec.messages import decode_fields
 from kvnode.base.codes import AGAIN, MAYBE, REQUESTS, Code, Grpc, Kind
 from kvnode.base.errors import AppliedError, CallerError, RequestError
 from kvnode.client import messages
@@ -47,6 +49,8 @@ _INTERRUPTED = "context deadline exceeded", "context canceled"
 
 _LEADER = (b"hasleader", b"true")
 """Metadata that makes a member without a leader refuse at once instead of waiting for one."""
+_SERIALIZABLE = 7, 1
+"""The field of a RangeRequest, and its value."""
 
 RPCS = {
     kind: (row.rpc.encode(), row.repeats, "/etcdserverpb.Maintenance/" not in row.rpc)
@@ -66,6 +70,7 @@ class GrpcLink(Link):
         self._logged_in = False
         self._token: tuple[bytes, ...] = ()         # as metadata
         self._failed_at = 0.0
+        self._leaderless_until = 0.0
         self._channel: GrpcChannel | None = None
         self._channels: list[GrpcChannel] = []      # includes retired channels with open calls
         self._deadlines = Deadlines(self.loop, (TIMED_OUT, b""))
@@ -96,6 +101,8 @@ class GrpcLink(Link):
                     raise uncertain_if(in_doubt, failure) from failure.__cause__
                 if channel is None:
                     raise self.timeout_error(in_doubt)
+            if self._leaderless_until and kind == Kind.RANGE and self._needs_no_leader(body):
+                wants_leader = False
             token = self._token
             response = loop.create_future()
             call = channel.call(path, body, token + _LEADER if wants_leader else token, response)
@@ -127,7 +134,7 @@ class GrpcLink(Link):
             if in_doubt and not safe:
                 raise uncertain_if(True, error)
             if safe and self._addresses.all_refused(refusals):
-                wants_leader = False        # a serializable read works without a leader
+                wants_leader = False        # a serializable Txn works without a leader
 
     async def stream(self, kind: Kind) -> GrpcStream:
         path = _rpc(kind)[0]
@@ -151,6 +158,12 @@ class GrpcLink(Link):
             channel.close()
 
     # --- failures ---------------------------------------------------------------------------------
+
+    def _needs_no_leader(self, range_request: bytes) -> bool:
+        if self.loop.time() < self._leaderless_until:
+            return _SERIALIZABLE in decode_fields(range_request, CallerError)
+        self._leaderless_until = 0.0
+        return False
 
     def _classify(
         self, channel: GrpcChannel, status: int, payload: bytes, token: tuple[bytes, ...],
@@ -183,6 +196,8 @@ class GrpcLink(Link):
         elif error.code in _TRY_ELSEWHERE:
             self._fail_over(channel, text)
             refusals[channel.endpoint] += 1
+            if error.code == Code.NO_LEADER:
+                self._leaderless_until = self.loop.time() + FAILURES_RESET_SECONDS
             if error.code in _MEMBER_SPECIFIC and self._addresses.all_refused(refusals):
                 return error
         else:

@@ -67,6 +67,16 @@ def test_an_unexecuted_request_is_retried_on_another_member(
         assert client.endpoint == second.endpoint
 
 
+def test_the_only_survivor_serves_serializable_reads(stub: Callable[[Answer], GrpcStub]) -> None:
+    survivor, dead = stub(script()), stub(script())
+    survivor.has_leader = False
+    dead.close()
+    with Client([survivor.endpoint, dead.endpoint], 20) as client:
+        assert client.get("k", serializable=True) is None
+        with pytest.raises(UnavailableError):
+            client.get("k", timeout=0.1)
+
+
 def test_a_change_that_every_member_refuses_is_not_repeated(
     stub: Callable[[Answer], GrpcStub]
 ) -> None:

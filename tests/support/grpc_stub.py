@@ -35,6 +35,7 @@ class GrpcStub:
     def __init__(self, answer: Callable[[str, str, bytes], Reply]) -> None:
         self.answer = answer
         self.connections = 0
+        self.has_leader = True      # otherwise it refuses the calls that ask for a leader
         self._open: list[socket.socket] = []
         self._listener = socket.create_server(("127.0.0.1", 0))
         self.endpoint = f"http://127.0.0.1:{self._listener.getsockname()[1]}"
@@ -74,7 +75,9 @@ class GrpcStub:
                     elif isinstance(event, StreamEnded):
                         head = heads.pop(event.stream_id)
                         body = bodies.pop(event.stream_id)[5:]
-                        reply = self.answer(head[":path"], head.get("token", ""), body)
+                        reply = (self.answer(head[":path"], head.get("token", ""), body)
+                                 if self.has_leader or "hasleader" not in head
+                                 else (14, "etcdserver: no leader"))
                         if reply == "close":
                             connection.shutdown(socket.SHUT_RDWR)
                             return
