@@ -7,7 +7,8 @@ It is an ordinary client of kvnode or etcd, and keeps nothing in the store. See 
     cluster, traffic   the members, and the charts from their metrics
     leases             leases and locks
     access, names      which keys the user may read; how the page spells a key
-    browser            opens the page
+    texts              matching for searches, and the check of JSON and YAML
+    open_browser       opens the page
     static/            the page: app.js routes to the views, and api.js calls this server
 """
 

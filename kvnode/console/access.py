@@ -1,4 +1,4 @@
-"""Finds the keys that the user may read, and tells whether they have changed.
+"""Finds the keys that the user may read, and tells whether they can be read and have changed.
 
 A store refuses a whole range if one key in it is forbidden. So the console reads only the parts of
 a folder that the user's roles cover. The store still checks every request.
@@ -15,12 +15,13 @@ import jwt
 from cryptography import x509
 
 from kvnode.base.codes import Code
-from kvnode.base.errors import CompactedError, RequestError
+from kvnode.base.errors import CompactedError, RequestError, UnavailableError
 from kvnode.client.client import Client
 from kvnode.client.messages import prefix_range
 
 Json = dict[str, Any]
 NO_END = b"\0"
+PROBE_SECONDS = 3.0
 
 
 class Span(NamedTuple):
@@ -72,19 +73,40 @@ class Access:
     def __init__(self, client: Client, user: str) -> None:
         self._client = client
         self._user = user
-        self._readable: list[Span] | None = None
+        self._readable = [EVERYTHING]
+        self._is_known = False
+        self._lacks_quorum = False
 
     def forget(self) -> None:
-        """Makes the next call look up the permissions again."""
-        self._readable = None
+        """Makes the next call look up the permissions again, if there is a quorum for that."""
+        self._is_known = False
+
+    def is_stale(self) -> bool:
+        """Returns whether the cluster lacks a quorum, so that the member's data may be stale.
+
+        Otherwise the member has just served a linearizable read, and serializable ones can follow.
+        Errors: UnavailableError if no member responds.
+        """
+        if self._lacks_quorum:      # asking the member saves the wait for a read that must fail
+            with suppress(RequestError):
+                if not self._client.status().leader:
+                    return True
+        try:
+            with suppress(RequestError):    # the reads that follow report it
+                key = (self._readable or [EVERYTHING])[0].start
+                self._client.range(key, count_only=True, timeout=PROBE_SECONDS)
+            self._lacks_quorum = False
+        except UnavailableError:
+            self._lacks_quorum = True
+        return self._lacks_quorum
 
     def spans(self, prefix: bytes, start: bytes = b"") -> list[Span]:
         """Returns the readable parts of a prefix from the key `start` on, in order."""
-        if (readable := self._readable) is None:
-            readable = self._readable = self._look_up()
+        if not (self._is_known or self._lacks_quorum):
+            self._readable, self._is_known = self._look_up(), True
         first, end = prefix_range(prefix)
         parts = (Span(max(first, start, span.start), min(end, span.end, key=_end_order))
-                 for span in readable)
+                 for span in self._readable)
         return [part for part in parts if part.ends_after(part.start)]
 
     def covers(self, prefix: bytes) -> bool:

@@ -18,10 +18,8 @@ from kvnode.base.errors import KvnodeError, UnavailableError
 from kvnode.client.client import Client
 from kvnode.client.credentials import Credentials
 from kvnode.client.results import Member, StatusResult
-from kvnode.console.access import Json
+from kvnode.console.access import PROBE_SECONDS, Json
 from kvnode.console.traffic import Metrics, Traffic, maybe_fetch_metrics
-
-PROBE_SECONDS = 3.0
 
 
 @dataclass

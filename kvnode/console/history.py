@@ -9,7 +9,7 @@ from tempfile import TemporaryFile
 from typing import BinaryIO, Literal
 
 from kvnode import pipeline
-from kvnode.base.errors import CallerError
+from kvnode.base.errors import CallerError, UnavailableError
 from kvnode.base.limits import CONSOLE_PAGE_ENTRIES
 from kvnode.client.client import Client
 from kvnode.client.messages import prefix_range
@@ -41,6 +41,8 @@ class History:
         """
         if not (path or folder):
             raise CallerError("a key can't be empty")
+        if self._access.is_stale():
+            raise UnavailableError("The history can be read only while the cluster has a quorum.")
         if folder and not self._access.covers(path):
             return {"partial": True}
         span = Span(*prefix_range(path)) if folder else Span.of_key(path)

@@ -3,13 +3,14 @@
 Invariants:
   1. A page of a folder costs about one read per entry, however many keys the entries hold.
   2. A write names the revision that the user saw, and changes nothing if that is out of date.
+  3. Reading needs no quorum. Without one, the response says `stale`.
 """
 
 from __future__ import annotations
 
 from collections.abc import Iterator
 from itertools import groupby, islice
-from typing import NamedTuple
+from typing import Literal, NamedTuple
 
 from kvnode.base import limits
 from kvnode.base.errors import AppliedError, CallerError
@@ -17,6 +18,7 @@ from kvnode.client.client import Client
 from kvnode.client.conditions import delete, get, mod_revision, put
 from kvnode.client.messages import prefix_end
 from kvnode.client.results import KeyValue, RangeResult
+from kvnode.console import texts
 from kvnode.console.access import Access, Json, Span, maybe_unchanged
 from kvnode.console.names import Key, name_of
 from kvnode.pipeline.store_reader import StoreReader
@@ -43,28 +45,29 @@ class Keys:
 
     def folder(self, path: Key, start: Key = FIRST, values: bool = False, since: int = 0) -> Json:
         """Returns a page of a folder's entries from `start` on, and the number of all its keys."""
-        spans = self._access.spans(path)
-        if unchanged := maybe_unchanged(self._client, spans, since):
+        stale, spans = self._access.is_stale(), self._access.spans(path)
+        if not stale and (unchanged := maybe_unchanged(self._client, spans, since)):
             return unchanged
         count, revision = self._count(spans)
         parts = (part for span in self._access.spans(path, start)
                  for part in self._entries(path, span, revision))
         entries = list(islice(_join(parts), limits.CONSOLE_PAGE_ENTRIES + 1))
         page, rest = entries[: limits.CONSOLE_PAGE_ENTRIES], entries[limits.CONSOLE_PAGE_ENTRIES :]
-        previews = self._previews([one.key for one in page if one.stored]) if values else {}
+        previews = self._previews(page, revision) if values else {}
         return {
             "revision": revision, "count": count, "readable": bool(spans),
-            "whole": self._access.covers(path),
+            "stale": stale, "whole": self._access.covers(path),
             "next": name_of(rest[0].key) if rest else None,
             "entries": [{**_describe(one.stored), **previews.get(one.key, {})} if one.stored
                         else {"path": name_of(one.key), "count": one.keys} for one in page]}
 
     def key(self, path: Key, revision: int = 0, since: int = 0) -> Json:
         """Returns a key with its value, now or at a revision. `key` is None if it is absent."""
-        if unchanged := maybe_unchanged(self._client, [Span.of_key(path)], since):
+        stale = self._access.is_stale()
+        if not stale and (unchanged := maybe_unchanged(self._client, [Span.of_key(path)], since)):
             return unchanged
-        found = self._client.range(path, revision=revision)
-        return {"revision": found.revision, "key": _with_value(found)}
+        found = self._client.range(path, revision=revision, serializable=True)
+        return {"revision": found.revision, "stale": stale, "key": _with_value(found)}
 
     def search(self, prefix: Key, text: Key, values: bool = False, start: Key = FIRST) -> Json:
         """Scans a bounded part of a prefix for keys, or values, that contain a text in any case.
@@ -72,11 +75,11 @@ class Keys:
         The page continues at `next`, so it cancels a scan by asking no further. `remaining` is the
         number of keys from `start` on, and `scanned` of them were looked at.
         """
-        spans = self._access.spans(prefix, start)
+        stale, spans = self._access.is_stale(), self._access.spans(prefix, start)
         remaining, revision = self._count(spans)
-        reader = StoreReader(self._client, revision, keys_only=not values)
+        reader = StoreReader(self._client, revision, keys_only=not values, serializable=True)
         matches: list[Json] = []
-        scanned, size, wanted, next_name = 0, 0, text.lower(), None
+        scanned, size, has_text, next_name = 0, 0, texts.matcher(text), None
         for stored in (one for span in spans for page in reader.pages(*span) for one in page):
             if (len(matches) == limits.CONSOLE_PAGE_ENTRIES or scanned == limits.CONSOLE_SCAN_KEYS
                     or size > limits.CONSOLE_SCAN_BYTES):
@@ -84,9 +87,14 @@ class Keys:
                 break
             scanned += 1
             size += len(stored.value)
-            if wanted in stored.key.lower() or wanted in stored.value.lower():
+            if has_text(stored.key) or has_text(stored.value):
                 matches.append(_describe(stored) | (_preview(stored.value) if values else {}))
-        return {"matches": matches, "scanned": scanned, "remaining": remaining, "next": next_name}
+        return {"matches": matches, "scanned": scanned, "remaining": remaining, "next": next_name,
+                "stale": stale}
+
+    def check(self, path: Key, value: bytes, format: Literal["json", "yaml"] | None) -> Json:
+        """Returns how a typed key is spelled, and the faults of a value that has a format."""
+        return {"path": name_of(path), "problems": texts.problems(value, format) if format else []}
 
     def save(self, path: Key, value: bytes | None, seen: int) -> Json:
         """Writes a key, or deletes it if `value` is None. The key keeps its lease.
@@ -120,7 +128,7 @@ class Keys:
         """Returns the number of keys in the spans, and the revision at which they were counted."""
         count = revision = 0
         for span in spans:
-            found = self._client.range(*span, revision=revision, count_only=True)
+            found = self._client.range(*span, revision=revision, count_only=True, serializable=True)
             count, revision = count + found.count, revision or found.revision
         return count, revision
 
@@ -146,16 +154,15 @@ class Keys:
             page = read(start, min(2 * len(entries), limits.CONSOLE_PAGE_ENTRIES))
             yield last._replace(keys=unread - page.count)
 
-    def _previews(self, keys: list[bytes]) -> dict[bytes, Json]:
+    def _previews(self, page: list[_Entry], revision: int) -> dict[bytes, Json]:
         """Returns the start of each key's value. It stops early if the values are large."""
         previews: dict[bytes, Json] = {}
-        for at in range(0, len(keys), _PREVIEWS_PER_READ):
-            if sum(one["size"] for one in previews.values()) > limits.CONSOLE_PREVIEW_BYTES:
-                break
-            result = self._client.txn(then=[*map(get, keys[at : at + _PREVIEWS_PER_READ])])
-            for found in result.responses:
-                assert isinstance(found, RangeResult)
-                previews.update((stored.key, _preview(stored.value)) for stored in found.kvs)
+        reader = StoreReader(self._client, revision, serializable=True)
+        for is_key, neighbours in groupby(page, lambda entry: entry.stored is not None):
+            while is_key and (keys := [one.key for one in islice(neighbours, _PREVIEWS_PER_READ)]):
+                if sum(one["size"] for one in previews.values()) > limits.CONSOLE_PREVIEW_BYTES:
+                    return previews
+                previews |= {key: _preview(one.value) for key, one in reader.find(keys).items()}
         return previews
 
 

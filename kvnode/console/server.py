@@ -97,7 +97,7 @@ class Console:
             "GET": [self.session, keys.folder, keys.key, keys.search, history.revisions,
                     history.diff, history.rollback_preview, history.export, self._cluster.cluster,
                     leases.leases, leases.locks],
-            "POST": [keys.save, keys.delete_folder, history.rollback]}
+            "POST": [keys.check, keys.save, keys.delete_folder, history.rollback]}
         self._app = Starlette(routes=[
             Route("/", lambda _: FileResponse(STATIC / "index.html")),
             Mount("/static", StaticFiles(directory=STATIC)),

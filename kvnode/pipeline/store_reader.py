@@ -21,7 +21,9 @@ class StoreReader:
     After the first read, threads may share it.
     """
 
-    def __init__(self, client: Client, revision: int = 0, keys_only: bool = False) -> None:
+    def __init__(
+        self, client: Client, revision: int = 0, keys_only: bool = False, serializable: bool = False
+    ) -> None:
         if not isinstance(client, Client):
             raise TypeError(f"expected a client from kvnode.connect, not {type(client).__name__}")
         check_revision("revision", revision)
@@ -30,6 +32,7 @@ class StoreReader:
         self.revision = revision
         self.client = client
         self._keys_only = keys_only
+        self._serializable = serializable
         self._limit = _FIRST_LIMIT
 
     def pages(self, start: bytes, end: bytes) -> Iterator[list[KeyValue]]:
@@ -68,8 +71,8 @@ class StoreReader:
         """Reads one page. A limit counts keys, so it follows the sizes that were seen last."""
         limit = self._limit
         try:
-            page = self.client.range(
-                start, end, limit=limit, revision=self.revision, keys_only=self._keys_only)
+            page = self.client.range(start, end, limit=limit, revision=self.revision,
+                                     keys_only=self._keys_only, serializable=self._serializable)
         except RequestError as error:
             if error.grpc == Grpc.RESOURCE_EXHAUSTED and limit > _FIRST_LIMIT:
                 self._limit = _FIRST_LIMIT

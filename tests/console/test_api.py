@@ -89,10 +89,18 @@ def test_search(console: Console, store: Client) -> None:
     assert paths(prefix="", text=r"cAF\xe9") == [r"t/Caf\xe9"]
     assert paths(prefix="", text="needle") == []
     assert paths(prefix="", text="needle", values=True) == ["u"]
+    store.put("u", "Äpfel")
+    assert paths(prefix="", text="äpfel", values=True) == ["u"]
     first = console.get("search", prefix="", text="s/")
     rest = console.get("search", prefix="", text="s/", start=first["next"])
     assert (first["scanned"], first["remaining"], first["next"]) == (100, 152, "s/100")
     assert (len(rest["matches"]), rest["scanned"], rest["next"]) == (50, 52, None)
+
+
+def test_a_value_is_checked_before_it_is_saved(console: Console) -> None:
+    checked = console.post("check", path="key ", value=encoded(b"a: ["), format="yaml")
+    assert checked["path"] == r"key\x20" and "not YAML" in checked["problems"][0]
+    assert console.post("check", path="k", value=encoded(b"a: ["), format=None)["problems"] == []
 
 
 def test_a_save_never_overwrites_what_was_not_seen(console: Console, store: Client) -> None:

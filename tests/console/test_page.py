@@ -1,6 +1,7 @@
 """Drives each flow of the page in Chromium, against three real members.
 
-With KVNODE_SCREENSHOTS=FOLDER, `test_every_view` saves each view there, in light and dark.
+With KVNODE_SCREENSHOTS=FOLDER, `test_every_view` saves each view there, in light and dark and
+at a phone's width.
 """
 
 from __future__ import annotations
@@ -19,7 +20,15 @@ from playwright.sync_api import Browser, Locator, Page, Route, expect
 from kvnode import Client, put
 from kvnode.base.limits import MIB
 from tests.support.cluster import Cluster, serving
-from tests.support.console import WAIT_SECONDS, Console, busy, chromium, fill
+from tests.support.console import (
+    DEPLOYMENT,
+    WAIT_SECONDS,
+    Console,
+    busy,
+    chromium,
+    fill,
+    kubernetes_values,
+)
 
 pytestmark = [pytest.mark.slow(seconds=60),
               pytest.mark.skipif(not shutil.which("chromium"), reason="needs chromium")]
@@ -234,6 +243,37 @@ def test_odd_keys_and_values(page: Page, console: Console, store: Client) -> Non
     assert store.get("windows").value == b"\xef\xbb\xbfa\r\nb\r\nc"
 
 
+def test_json_keeps_its_form_and_faults_get_a_warning(
+    page: Page, console: Console, store: Client
+) -> None:
+    dialog, line = page.get_by_role("dialog"), '{"id": 12345678901234567890, "n": 1.0}\n'
+    store.put("web", line)
+    visit(page, console, "edit", path="web")
+    expect(value(page).locator(".cm-line")).to_have_count(4)
+    page.keyboard.press("Control+End")
+    page.keyboard.press("ArrowLeft")
+    page.keyboard.press("ArrowLeft")
+    page.keyboard.type("5")
+    click(page, "Review and save")
+    expect(sides(dialog).last.locator(".cm-changedLine")).to_have_text('"n": 1.05')
+    expect(dialog.get_by_role("alert")).to_have_count(0)
+    click(dialog, "Save")
+    click(page, "Edit", "link")
+    assert store.get("web").value.decode() == line.replace("1.0", "1.05")
+    page.get_by_label("Save it on one line").uncheck()
+    save(page)
+    assert store.get("web").value == b'{\n  "id": 12345678901234567890,\n  "n": 1.05\n}'
+
+    visit(page, console, "new", path="new ")
+    for text, format in (('{"a": 1,}', "JSON"), ("a: 1\n b: 2", "YAML")):
+        type_value(page, text)
+        click(page, "Review and save")
+        expect(dialog.get_by_role("alert")).to_contain_text(f"not valid {format}")
+        click(dialog, "Cancel")
+    save(page)
+    expect(page.get_by_role("heading", level=1)).to_have_text("new\\x20")
+
+
 @pytest.mark.parametrize("line", [b"x" * 16, b"a line of text.\n"], ids=["one line", "many lines"])
 def test_a_value_of_one_mib(page: Page, console: Console, store: Client, line: bytes) -> None:
     big = line * (MIB // len(line))
@@ -364,7 +404,10 @@ def test_a_killed_leader_and_a_lost_quorum(page: Page, store: Client, cluster: C
             follower.kill()
             expect(banner).to_be_visible()
             expect(value(page)).to_have_text("after")
-            screenshot(page, "disconnected")
+            page.reload()
+            expect(value(page)).to_have_text("after")
+            expect(page.get_by_text("one member's own data")).to_be_visible()
+            screenshot(page, "stale")
             click(page, "Cluster", "link")
             expect(tile("Members")).to_have_text("1 of 3 up")
             screenshot(page, "no-quorum")
@@ -402,14 +445,17 @@ def test_a_restricted_user_and_read_only(page: Page, url: str, store: Client) ->
 
 
 def screenshot(page: Page, name: str) -> None:
-    """Checks that the view has loaded and fits its width, in light and dark."""
+    """Checks that the view has loaded and fits its width, in light and dark and on a phone."""
     expect(page.locator(".loading")).to_have_count(0)
-    for theme in ("dark", "light"):
+    for theme, width in (("light", 390), ("dark", 1280), ("light", 1280)):
+        page.set_viewport_size({"width": width, "height": 760})
         page.emulate_media(color_scheme=theme)  # type: ignore[arg-type]
         expect(page.locator("html")).to_have_attribute("data-bs-theme", theme)
-        assert page.get_by_role("main").evaluate("main => main.scrollWidth <= main.clientWidth")
+        page.wait_for_function("""() => [...document.querySelectorAll("main, .lock td")]
+            .every((part) => part.scrollWidth <= part.clientWidth)""")
         if folder := os.environ.get("KVNODE_SCREENSHOTS"):
-            page.screenshot(path=Path(folder, f"{name}-{theme}.png"), animations="disabled")
+            page.screenshot(path=Path(folder, f"{name}-{theme}-{width}.png"),
+                            animations="disabled")
 
 
 @pytest.mark.slow(seconds=90)
@@ -432,6 +478,10 @@ def test_every_view(page: Page, console: Console, store: Client) -> None:
     show("delete", "This deletes")
     show("json", "replicas", "key", path="/shop/web.json")
     show("hex", "89 50 4e 47", "key", path="/shop/logo.png")
+    for version in kubernetes_values()[DEPLOYMENT]:
+        store.put(DEPLOYMENT, version)
+    show("kubernetes", "kind: Deployment", "key", path=DEPLOYMENT)
+    show("kubernetes-history", "exporter:v0.99.0", "key-history", path=DEPLOYMENT)
     show("new", "A slash separates", "new", path="/shop/")
     show("search", "Found 3 keys", "search", text="on", prefix="/shop/", values="true")
     show("key-history", "shop/web:1.4.2", "key-history", path="/shop/web.json")

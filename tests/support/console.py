@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import json
+import lzma
 import shutil
 import sys
 import time
+from base64 import b64decode
 from collections.abc import Iterator, Mapping
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, contextmanager
@@ -23,6 +25,7 @@ if TYPE_CHECKING:
     from playwright.sync_api import Browser
 
 WAIT_SECONDS = 120
+DEPLOYMENT = "/registry/deployments/monitoring/blackbox-exporter"
 _READY = "The console is at "
 
 
@@ -84,6 +87,15 @@ def chromium() -> Iterator[Browser]:
         args=["--disable-gpu", "--host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE 127.0.0.1"],
     ) as browser:
         yield browser
+
+
+def kubernetes_values() -> dict[str, list[bytes]]:
+    """Returns the versions of some keys that a real API server wrote. DEPLOYMENT got a new image.
+
+    The objects are from kube-prometheus (Apache-2.0).
+    """
+    keys = json.loads(lzma.decompress((ROOT / "tests/data/kubernetes_values.json.xz").read_bytes()))
+    return {key: [*map(b64decode, values)] for key, values in keys.items()}
 
 
 def fill(client: Client, folder: str, keys: int, subfolders: int = 0) -> None:

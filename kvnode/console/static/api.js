@@ -13,7 +13,7 @@ async function send(name, query, options) {
   const fields = Object.entries({ ...query, token: TOKEN }).filter(([, value]) => value != null);
   const response = await fetch(`/api/${name}?${new URLSearchParams(fields)}`, options).catch(() => {
     const message = "The console does not respond. Run kvnode ui again, and open the new address."
-      + (options?.method === "POST" ? " Then check whether the change was made." : "");
+      + (options?.writes ? " Then check whether the change was made." : "");
     throw Object.assign(new Error(message), { status: SERVER_GONE });
   });
   if (response.ok) return response;
@@ -28,10 +28,14 @@ export async function readFile(name, query) {
   return (await send(name, query)).blob();
 }
 
+export async function post(name, fields, writes) {
+  return (await send(name, {}, { method: "POST", body: JSON.stringify(fields), writes })).json();
+}
+
 export async function write(name, fields) {
-  const response = await send(name, {}, { method: "POST", body: JSON.stringify(fields) });
+  const result = await post(name, fields, true);
   events.dispatchEvent(new Event("write"));
-  return response.json();
+  return result;
 }
 
 export const isOutage = (error) => [SERVER_GONE, OLD_TOKEN, UNAVAILABLE].includes(error?.status);
@@ -63,7 +67,7 @@ export function useData(name, query = {}, { live = true, backOff = true } = {}) 
         try {
           const response = await read(name, { ...query, since }, stop.signal);
           if (stop.signal.aborted) return;
-          since = response.revision;
+          since = response.stale ? undefined : response.revision;
           if (backOff) busy = Math.min(3 * (performance.now() - started), POLL_MS_MAX);
           if (!response.unchanged) setState({ id, data: (data = response) });
         } catch (error) {

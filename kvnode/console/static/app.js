@@ -68,6 +68,7 @@ function focusSearch(event) {
 
 function Header({ section, root, onSkip }) {
   const [state, kind] = isOutage(root.error) ? ["Disconnected", "danger"]
+    : root.data?.stale ? ["No quorum", "warning"]
     : root.data || root.error ? ["Live", "success"] : ["Connecting", "secondary"];
   const [endpoint, ...others] = session.endpoints;
   return html`
@@ -93,7 +94,11 @@ function Header({ section, root, onSkip }) {
       <div class="alert alert-danger text-wrap rounded-0 border-0 m-0 py-2" role="alert">
         <strong>Disconnected.</strong> What you see may be out of date.
         <div class="small">${root.error.message}</div>
-        </div>`}`;
+        </div>`}
+    ${!root.error && root.data?.stale && html`
+      <div class="alert alert-warning text-wrap rounded-0 border-0 m-0 py-2" role="alert">
+        <strong>No quorum.</strong> You see one member's own data, which may be out of date.
+        Nothing can be changed until a majority of the members responds.</div>`}`;
 }
 
 function App() {

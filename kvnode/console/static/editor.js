@@ -5,10 +5,12 @@
 import {
   EditorState, EditorView, HighlightStyle, MergeView, defaultKeymap, highlightSpecialChars, history,
   historyKeymap, html, jsonLanguage, keymap, lineNumbers, syntaxHighlighting, tags, useLayoutEffect,
-  useRef, yamlLanguage,
+  useMemo, useRef, useState, yamlLanguage,
 } from "./vendor/libraries.js";
 import { Button } from "./parts.js";
-import { FORMATS, HEX_LINE_BYTES, guessFormat, toText } from "./values.js";
+import {
+  FORMATS, HEX_LINE_BYTES, formatToShow, guessFormat, toReadable, toText,
+} from "./values.js";
 
 const COLORS = syntaxHighlighting(HighlightStyle.define([
   { tag: tags.propertyName, color: "var(--code-name)" },
@@ -38,7 +40,7 @@ function extensions(format, label, editable) {
     THEME, COLORS, highlightSpecialChars(), history(), EditorView.lineWrapping,
     keymap.of([...defaultKeymap.filter(({ key }) => key !== "Mod-Enter"), ...historyKeymap]),
     lineNumbers(format === "hex" ? { formatNumber: offset } : {}),
-    { json: jsonLanguage, yaml: yamlLanguage }[format] ?? [],
+    { json: jsonLanguage, yaml: yamlLanguage, kubernetes: yamlLanguage }[format] ?? [],
     EditorState.lineSeparator.of("\n"),     // so a carriage return stays in the text
     EditorState.readOnly.of(!editable),
     EditorView.contentAttributes.of({ "aria-label": label }),
@@ -78,25 +80,41 @@ export function Code({ text, format, focus, onChange }) {
 
 // Two values side by side. A value is null if the key does not exist.
 export function Diff({ path, before, after, titles }) {
+  const [wantsExact, setWantsExact] = useState(false), values = [before ?? "", after ?? ""];
+  const { format, texts, canSwitch } = useMemo(() => {
+    const show = (format, convert) => (
+      { format, texts: values.map((value) => convert(value, format)) });
+    const readable = show(formatToShow(path, ...values), toReadable);
+    const exact = () => show(guessFormat(path, ...values), toText);
+    // Formatting must not hide the only difference.
+    if (readable.texts[0] === readable.texts[1] && values[0] !== values[1]) return exact();
+    const canSwitch = readable.format === "kubernetes" || (readable.format === "json"
+      && exact().texts.some((text, side) => text !== readable.texts[side]));
+    return { ...(wantsExact ? exact() : readable), canSwitch };
+  }, [...values, wantsExact]);
   const [host] = useShadowView((place) => {
-    const format = guessFormat(path, before, after);
-    const [a, b] = [before, after].map((value, side) => (
-      { doc: toText(value ?? "", format), extensions: extensions(format, titles[side], false) }));
+    const [a, b] = texts.map((doc, side) => (
+      { doc, extensions: extensions(format, titles[side], false) }));
     return new MergeView({
       ...place, a, b, collapseUnchanged: {}, diffConfig: { scanLimit: 5000, timeout: 500 },
     });
-  }, [before, after]);
+  }, [format, ...texts]);
   return html`
     <div class="diff">
       <div class="diff-titles">${[before, after].map((value, side) => html`
         <span>${titles[side]}${value == null && html`<em>: no such key</em>`}</span>`)}</div>
       <div ref=${host} />
+      ${canSwitch && html`
+        <label class="diff-switch">
+          <input class="form-check-input" type="checkbox" checked=${!wantsExact}
+                 onChange=${() => setWantsExact(!wantsExact)} />
+          ${" "}Formatted for reading</label>`}
     </div>`;
 }
 
-export const Formats = ({ format, onlyHex, onPick }) => html`
+export const Formats = ({ format, formats = FORMATS, onlyHex, onPick }) => html`
   <div class="btn-group" role="group" aria-label="Format">
-    ${Object.entries(FORMATS).map(([name, title]) => html`
+    ${Object.entries(formats).map(([name, title]) => html`
       <${Button} aria-pressed=${name === format} disabled=${onlyHex && name !== "hex"}
                  onClick=${() => onPick(name)}>${title}<//>`)}
   </div>`;

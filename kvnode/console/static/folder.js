@@ -6,7 +6,7 @@ import {
 } from "./parts.js";
 import { ancestors, go, link, parentOf } from "./routes.js";
 import { isFolder, linkTo, nameIn } from "./tree.js";
-import { isBinary, maybeText } from "./values.js";
+import { isBinary, maybeKind, maybeText } from "./values.js";
 
 export function Folder({ path = "", start }) {
   const folder = useData("folder", { path, start, values: true });
@@ -60,7 +60,8 @@ export function EntryTable({ folder, entries, values = true }) {
 function Preview({ preview }) {
   if (preview === undefined) return null;
   const text = maybeText(preview, true);
-  return isBinary(text) ? html`<em>binary</em>` : text || html`<em>empty</em>`;
+  return isBinary(text) ? html`<em>${maybeKind(preview) ?? "binary"}</em>`
+    : text || html`<em>empty</em>`;
 }
 
 export function Export({ path, revision, onClose }) {

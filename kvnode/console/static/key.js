@@ -1,11 +1,13 @@
 // A key: its value, its editor, and the review that comes before every write.
 import { html, useEffect, useMemo, useRef, useState } from "./vendor/libraries.js";
-import { session, useData, write } from "./api.js";
+import { post, session, useData, write } from "./api.js";
 import { Code, Diff, Formats } from "./editor.js";
+import { indented, isEvenlySpaced, spacedLike } from "./json.js";
 import { Alert, Button, Dialog, Empty, Heading, Loaded, download, size } from "./parts.js";
 import { ancestors, folderOf, go, leaving, link } from "./routes.js";
 import {
-  FORMATS, bytesOf, fromText, guessFormat, indented, jsonFault, maybeText, toText,
+  FORMATS, bytesOf, formatToCheck, formatToShow, fromText, guessFormat, maybeKind, maybeText,
+  toReadable, toText,
 } from "./values.js";
 
 export function Key({ path = "", format }) {
@@ -30,11 +32,11 @@ export function Key({ path = "", format }) {
 
 function Value({ stored, wanted }) {
   const { path, value } = stored;
-  const { format, onlyHex, text, bytes } = useMemo(() => {
-    const onlyHex = maybeText(value) === null;
-    const format = !onlyHex && Object.hasOwn(FORMATS, wanted) ? wanted : guessFormat(path, value);
-    const text = toText(value, format), bytes = atob(value).length;
-    return { format, onlyHex, bytes, text: format === "json" ? indented(text) : text };
+  const { format, formats, onlyHex, text, bytes } = useMemo(() => {
+    const formats = maybeKind(value) ? { kubernetes: "Kubernetes", hex: FORMATS.hex } : FORMATS;
+    const onlyHex = formats === FORMATS && maybeText(value) === null;
+    const format = !onlyHex && Object.hasOwn(formats, wanted) ? wanted : formatToShow(path, value);
+    return { format, formats, onlyHex, bytes: atob(value).length, text: toReadable(value, format) };
   }, [value, wanted]);
   const facts = {
     Size: size(bytes), Version: stored.version, "Created at revision": stored.created,
@@ -46,7 +48,8 @@ function Value({ stored, wanted }) {
     <div class="toolbar">
       <dl class="facts me-auto">${Object.entries(facts).map(([name, fact]) => fact && html`
         <div><dt>${name}</dt><dd>${fact}</dd></div>`)}</dl>
-      <${Formats} ...${{ format, onlyHex }} onPick=${(format) => go("key", { path, format })} />
+      <${Formats} ...${{ format, formats, onlyHex }}
+                  onPick=${(format) => go("key", { path, format })} />
     </div>
     <${Code} text=${text} format=${format} />`;
 }
@@ -62,13 +65,19 @@ export const New = ({ path = "" }) => html`
   <h1 class="h4 mb-3">New key</h1>
   <${Form} path=${path} stored=${null} />`;
 
+// Returns the editor's first text. `line` is the value's own text, if that is JSON on one line.
+function toEditor(value, format) {
+  const exact = toText(value, format), text = format === "json" && exact ? indented(exact) : exact;
+  if (text === null) throw new Error("This value is not UTF-8, so it can be edited only as hex.");
+  return { format, text, line: text === exact ? null : exact };
+}
+
 // `stored` is the key as it was when editing began, or null for a new key.
 function Form({ path: firstPath, stored }) {
   const [path, setPath] = useState(firstPath);
-  const [{ format, text }, setShown] = useState(() => {
-    const value = stored?.value ?? "", format = guessFormat(path, value);
-    return { format, text: toText(value, format) };
-  });
+  const [{ format, text, line }, setShown] = useState(
+    () => toEditor(stored?.value ?? "", guessFormat(path, stored?.value)));
+  const [keepsLine, setKeepsLine] = useState(true), joins = line !== null && keepsLine;
   const [review, setReview] = useState(null), [error, setError] = useState(null);
   const edited = useRef(text), name = useRef(null);
   useEffect(() => {
@@ -77,27 +86,31 @@ function Form({ path: firstPath, stored }) {
   }, []);
 
   // Calls `action` with the editor's value, and shows the error of either.
-  function withValue(action) {
+  async function withValue(action) {
     try {
-      action(fromText(String(edited.current), format));
+      const typed = String(edited.current);
+      await action(fromText(joins ? spacedLike(line, typed) : typed, format));
       setError(null);
     } catch (error) {
       setError(error);
     }
   }
-  const pick = (format) => withValue((value) => {
-    const text = toText(value, format);
-    if (text === null) throw new Error("This value is not UTF-8, so it can be edited only as hex.");
-    setShown({ format, text: (edited.current = text) });
+  const pick = (picked) => picked === format || withValue((value) => {
+    const shown = toEditor(value, picked);
+    edited.current = shown.text;
+    setShown(shown);
   });
   function submit(event) {
     event.preventDefault();
-    withValue((value) => setReview(
-      { value, fault: format === "json" && jsonFault(maybeText(value)) }));
+    withValue(async (value) => {
+      const expected = formatToCheck(path, format, stored?.value, value);
+      const checked = await post("check", { path, value, format: expected });
+      setReview({ ...checked, value, expected, respaced: joins && respaced(line, value) });
+    });
   }
   function done() {
     leaving.unsaved = false;
-    go("key", { path });
+    go("key", { path: review.path });
   }
   function onKeyDown({ key, ctrlKey, metaKey, currentTarget }) {
     if (key === "Enter" && (ctrlKey || metaKey)) currentTarget.requestSubmit();
@@ -120,13 +133,29 @@ function Form({ path: firstPath, stored }) {
       <div class="toolbar">
         <${Button} type="submit" kind="primary" title="Ctrl+Enter">Review and save<//>
         <${Button} href=${link(stored ? "key" : "folder", { path: firstPath })}>Cancel<//>
+        ${line !== null && html`
+          <label class="form-check mb-0 ms-2">
+            <input class="form-check-input" type="checkbox" checked=${keepsLine}
+                   onChange=${() => setKeepsLine(!keepsLine)} />Save it on one line, as it was
+          </label>`}
       </div>
     </form>
     ${review && html`
-      <${Review} path=${path} stored=${stored} value=${review.value} onDone=${done}
+      <${Review} path=${review.path} stored=${stored} value=${review.value} onDone=${done}
                  onClose=${() => setReview(null)}>
-        ${review.fault && html`<${Alert}>The new value is not valid JSON. ${review.fault}<//>`}
+        ${review.problems.length > 0 && html`
+          <${Alert}><strong>The new value is not valid ${FORMATS[review.expected]}.</strong>
+            ${review.problems.map((problem) => html`<div>${problem}</div>`)}<//>`}
+        ${review.respaced && html`<${Alert}>${review.respaced}<//>`}
       <//>`}`;
+}
+
+// Returns a warning if a value that was one line of JSON does not keep its spacing.
+function respaced(line, value) {
+  const text = maybeText(value);
+  if (text.trim().includes("\n")) return "It is saved on several lines, as you see it.";
+  return text !== line && !isEvenlySpaced(line)
+    && "The spacing was uneven, and saving makes it even. To keep it, edit the value as Text.";
 }
 
 // Shows a write as a diff, and makes it only if the key is still as the diff shows it.

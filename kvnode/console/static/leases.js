@@ -55,9 +55,9 @@ export function Locks() {
               <td><${Badge} kind=${at ? "secondary" : "success"}>
                 ${at ? `Waiter ${at}` : "Holder"}<//></td>
               <td><${KeyLink} path=${one.path} /></td>
-              <td>${one.lease && html`<${LeaseLink} id=${one.lease} />`}</td>
-              <td class="name">${one.value}</td>
-              <td>${one.created}</td>
+              <td data-title="Lease">${one.lease && html`<${LeaseLink} id=${one.lease} />`}</td>
+              <td data-title="Value" class="name">${one.value}</td>
+              <td data-title="Since revision">${one.created}</td>
             </tr>`)}<//>
         </section>`)}
       ${!locks.length && html`<${Empty} icon="Lock" title="No lock is held">

@@ -1,8 +1,13 @@
 // Converts between a value, which is base64 as the server sends it, and the text of an editor.
 // Text that is converted back gives the same bytes, including a BOM and carriage returns.
+import { indented, isJson } from "./json.js";
+import { kubernetesKind, kubernetesText } from "./kubernetes.js";
 
 export const FORMATS = { json: "JSON", yaml: "YAML", text: "Text", hex: "Hex" };
+// One more format, "kubernetes", can be shown but not edited.
 export const HEX_LINE_BYTES = 16;
+// It leaves out the [section] of an INI file, and the {{name}} of a template.
+const STARTS_LIKE_JSON = /^\s*({\s*(["'}]|\w+\s*:|$)|\[\s*(["'{\]]|[\d.-]+\s*,|$))/;
 
 export function bytesOf(value) {
   const binary = atob(value), bytes = new Uint8Array(binary.length);
@@ -30,21 +35,35 @@ export function maybeText(value, cut = false) {
 
 export const isBinary = (text) => text === null || /[\0-\x08\x0e-\x1a]/.test(text);
 
-// Returns why a text is not JSON, or "".
-export function jsonFault(text) {
-  try {
-    JSON.parse(text);
-    return "";
-  } catch (error) {
-    return error.message;
-  }
-}
+// Returns the kind of a Kubernetes object in protobuf, or null. The value may be cut short.
+export const maybeKind = (value) => kubernetesKind(bytesOf(value.slice(0, 400)));
 
+// The first value that is not empty decides, unless another one is binary.
 export function guessFormat(path, ...values) {
   const texts = values.map((value) => maybeText(value ?? "")), text = texts.find(Boolean) ?? "";
   if (texts.some(isBinary)) return "hex";
-  if (path.endsWith(".json") || (/^\s*[[{]/.test(text) && !jsonFault(text))) return "json";
-  return /\.ya?ml$/.test(path) || /^(---|[\w.-]+:)(\s|$)/m.test(text) ? "yaml" : "text";
+  if (/\.json$/i.test(path) || (/^\s*[[{]/.test(text) && isJson(text))) return "json";
+  if (/\.ya?ml$/i.test(path)) return "yaml";
+  if (STARTS_LIKE_JSON.test(text)) return "json";
+  return /^(---|[\w.-]+:)(\s|$)/m.test(text) ? "yaml" : "text";
+}
+
+// Returns "json" or "yaml" if an edited value is meant to have that format, or else null.
+export function formatToCheck(path, chosen, stored, value) {
+  return [chosen, guessFormat(path, stored), guessFormat(path, value)]
+    .find((format) => format === "json" || format === "yaml") ?? null;
+}
+
+// Like `guessFormat`, for values that are only shown.
+export function formatToShow(path, ...values) {
+  const present = values.filter(Boolean);
+  return present.length && present.every(maybeKind) ? "kubernetes" : guessFormat(path, ...values);
+}
+
+// Returns a text for reading, which can't be converted back.
+export function toReadable(value, format) {
+  if (format === "kubernetes") return value && kubernetesText(bytesOf(value));
+  return format === "json" ? indented(maybeText(value)) : toText(value, format);
 }
 
 export function toText(value, format) {
@@ -70,16 +89,4 @@ export function fromText(text, format) {
     throw new Error("Hex needs two digits from 0-9 and a-f for each byte.");
   }
   return valueOf(Uint8Array.from(digits.match(/../g) ?? [], (pair) => parseInt(pair, 16)));
-}
-
-// Indents JSON that is on one line. JSON.stringify would round large numbers.
-export function indented(text) {
-  if (text.trim().includes("\n") || jsonFault(text)) return text;
-  let depth = 0;
-  const line = (change) => "\n" + "  ".repeat(Math.min((depth += change), 40));
-  return text.replace(/"[^"\\]*(?:\\.[^"\\]*)*"|\[\s*]|{\s*}|[[\]{},:]|\s+/g, (token) => {
-    if (token === "[" || token === "{") return token + line(1);
-    if (token === "]" || token === "}") return line(-1) + token;
-    return token === "," ? token + line(0) : token === ":" ? ": " : token.trim();
-  });
 }

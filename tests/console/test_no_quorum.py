@@ -1,0 +1,46 @@
+"""Without a quorum, the console shows the data of the member that is left."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import pytest
+
+from kvnode import Client
+from tests.support.catch_up import wait_until
+from tests.support.cluster import Cluster, serving
+from tests.support.console import WAIT_SECONDS, Console
+
+
+@pytest.mark.slow(seconds=30)
+@pytest.mark.parametrize("as_ann", [True, False], ids=["grpc with a user", "native"])
+def test_keys_are_shown_as_stale(tmp_path: Path, as_ann: bool) -> None:
+    with serving(Cluster(tmp_path, 3, "--bcrypt-cost=4")) as cluster:
+        *others, survivor = cluster.nodes
+        urls = ",".join(f"http://{node.address}" if as_ann else node.endpoint
+                        for node in cluster.nodes)
+        with Client(survivor.endpoint, WAIT_SECONDS) as client:
+            revision = client.put("a/k", "v").revision
+            client.put("secret", "v")
+            for name in ("root", "ann"):
+                client.user_add(name, "pw")
+                client.role_add(name)
+                client.user_grant_role(name, name)
+            client.role_grant_permission("ann", "READ", "a/", prefix=True)
+            if as_ann:
+                client.auth_enable()
+        with Console(urls, *["--user=ann:pw"] * as_ann) as console:
+            assert not console.get("key", path="a/k")["stale"]
+            for node in others:
+                node.kill()
+            console.get("session")      # as when the page is reloaded
+            found = console.get("key", path="a/k", since=revision)
+            assert found["stale"] and found["key"]["modified"] == revision
+            folder = console.get("folder", path="a/", values=True)
+            assert folder["stale"] and folder["entries"][0]["size"] == 1
+            assert console.get("folder", path="")["count"] == (1 if as_ann else 2)
+            assert console.get("search", prefix="", text="V", values=True)["matches"]
+            assert console.try_get("key", path="secret").status == (403 if as_ann else 200)
+            assert b"quorum" in console.try_get("revisions", path="a/k", folder=False).body
+            cluster.start(others)
+            wait_until(lambda: not console.get("key", path="a/k")["stale"])

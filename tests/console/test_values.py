@@ -1,0 +1,121 @@
+"""How the page formats values. Node.js runs its modules, which is far cheaper than a browser."""
+
+from __future__ import annotations
+
+import json
+import random
+import shutil
+import subprocess
+from base64 import b64encode
+from collections.abc import Callable, Iterator
+from typing import Any
+
+import pytest
+
+from kvnode.base.protobuf_wire import encode_fields
+from kvnode.console.server import STATIC
+from tests.support.console import DEPLOYMENT, kubernetes_values
+
+pytestmark = pytest.mark.skipif(not shutil.which("node"), reason="needs Node.js")
+Call = Callable[..., Any]
+SERVE = """
+const functions = { ...await import("./values.js"), ...await import("./json.js") };
+for await (const line of (await import("readline")).createInterface(process.stdin)) {
+  const [name, ...parameters] = JSON.parse(line);
+  console.log(JSON.stringify(functions[name](...parameters)));
+}"""
+TYPE = encode_fields([(1, "v1"), (2, "Pod")])
+
+
+@pytest.fixture(scope="module")
+def js() -> Iterator[Call]:
+    """Calls a function of the page. Bytes become a value in base64."""
+    def call(*words: object) -> Any:
+        assert node.stdin and node.stdout
+        print(json.dumps(words, default=lambda data: b64encode(data).decode()), file=node.stdin)
+        return json.loads(node.stdout.readline())
+
+    with subprocess.Popen(
+        ["node", "--experimental-detect-module", "--input-type=module", "-e", SERVE], cwd=STATIC,
+        stdin=subprocess.PIPE, stdout=subprocess.PIPE, encoding="utf-8", bufsize=1,
+    ) as node:
+        yield call
+
+
+def shown(js: Call, value: bytes) -> list[str]:
+    return js("toReadable", value, js("formatToShow", "k", value)).split("\n")
+
+
+def pod(body: bytes) -> bytes:
+    return b"k8s\0" + encode_fields([(1, TYPE), (2, body)])
+
+
+def test_a_new_image_is_one_line_of_a_deployment(js: Call) -> None:
+    old, new = (shown(js, value) for value in kubernetes_values()[DEPLOYMENT])
+    assert new[:4] == ["kind: Deployment", "apiVersion: apps/v1", "name: blackbox-exporter",
+                       "namespace: monitoring"]
+    image = '        2: "quay.io/prometheus/blackbox-exporter:%s"'
+    assert [(one, other) for one, other in zip(old, new, strict=False) if one != other][:2] == [
+        ("  generation: 1", "  generation: 2"), (image % "v0.28.0", image % "v0.99.0")]
+
+
+def test_real_objects_are_text(js: Call) -> None:
+    for key, (*_, value) in kubernetes_values().items():
+        lines = shown(js, value)
+        assert any(key.rpartition("/")[2] in line for line in lines[:8])
+        assert len(lines) > 20 and not any("# hex" in line for line in lines)
+        assert js("maybeKind", value[:200]) == (None if value[0] == ord("{") else lines[0][6:])
+
+
+def test_fields_of_every_type(js: Call) -> None:
+    body = encode_fields([(2, 2**64 - 1), (3, 2**53 + 1), (4, "hi"), (5, b"\xff\0"), (6, "a\nb")])
+    assert shown(js, pod(body + b"\x3d\1\2\3\4"))[3:] == [
+        "2: -1", "3: 9007199254740993", '4: "hi"', "5: | # hex", "  ff 00", "6: |", "  a", "  b",
+        "7: | # hex", "  01 02 03 04"]
+
+
+def test_damaged_and_deep_objects_are_shown(js: Call) -> None:
+    value, rng = kubernetes_values()[DEPLOYMENT][0], random.Random(1)
+    assert shown(js, value[:-9])[:4] == [
+        "kind: Deployment", "apiVersion: apps/v1", "", "unreadable: | # hex"]
+    for _ in range(100):
+        at = rng.randrange(rng.choice([40, len(value)]))
+        assert shown(js, value[:at] + rng.choice([b"", b"\xff" * 11, b"\0"]) + value[at + 1 :])
+    body = b"\0"
+    for _ in range(20_000):
+        body = encode_fields([(1, body)])
+    assert max(map(len, shown(js, pod(body)))) < 200
+    for other in (b"k8s\0", b"k8s\0\x0a\xff", b"k8s:enc:aescbc:v1:key1:\xff\0"):
+        assert js("formatToShow", "k", other) == js("formatToShow", "k", value, other) == "hex"
+
+
+@pytest.mark.parametrize("line", [
+    '{"n":1,"id":12345678901234567890,"id":1.10e+2,"e":[],"o":{},"s":"\\u00e9\\/ {\\",: ]"}',
+    '{"n": 1, "list": [1, {"a": null}], "2": -0}\n', '  { "n" : 1 , "l" : [ 1 , [ ] ] }\r\n',
+    '{"n":1,"deep":' + "[" * 5000 + "]" * 5000 + "}"], ids=range(4))
+def test_an_edit_of_compact_json_changes_nothing_else(js: Call, line: str) -> None:
+    text = js("indented", line)
+    assert text.startswith('{\n  "n": 1,\n') and len(text) < len(line) + 5000
+    assert js("spacedLike", line, text) == line and js("isEvenlySpaced", line)
+    assert js("spacedLike", line, text.replace("1", "7", 1)) == line.replace("1", "7", 1)
+
+
+def test_spacing_that_cannot_be_kept(js: Call) -> None:
+    uneven = '{"a":1, "b": 2}'
+    assert not js("isEvenlySpaced", uneven)
+    assert js("spacedLike", uneven, js("indented", uneven)) == uneven
+    assert js("spacedLike", '{"a": 1}', '{\n"a": 1,\n"b": [2]}') == '{"a": 1, "b": [2]}'
+    assert js("spacedLike", '{"a":1}', '{\n"a": 1 2}') == '{\n"a": 1 2}'
+    for text in ('{\n "a":[1,2]}', "{broken}", " 12 ", ""):
+        assert js("indented", text) == text
+
+
+@pytest.mark.parametrize(("path", "stored", "value", "expected"), [
+    ("a.JSON", None, b"oops", "json"), ("a.yml", None, b"{a: 1", "yaml"),
+    ("a", None, b'{"a": 1,}', "json"), ("a", None, b"{a: 1}", "json"), ("a", b"[1]", b"1]", "json"),
+    ("a", None, b"a: [1\n", "yaml"), ("a", None, b"[section]\nx=1", None),
+    ("a", None, b"{{name}}", None), ("a", None, b"[::1]:80", None), ("a", b"on", b"off", None)])
+def test_which_values_are_checked(
+    js: Call, path: str, stored: bytes | None, value: bytes, expected: str | None
+) -> None:
+    assert js("formatToCheck", path, "text", stored, value) == expected
