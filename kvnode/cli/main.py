@@ -42,6 +42,7 @@ COMMANDS = {
     "txn": ("Key-value", "txn", "txn", "Processes all the requests in one transaction"),
     "watch": ("Key-value", "watch", "watch", "Prints changes of keys or prefixes as they happen"),
     "compaction": ("Key-value", "kv", "compaction", "Compacts the event history"),
+    "du": ("Key-value", "pipeline", "du", "Shows which folders and keys fill the store"),
     "ui": ("Key-value", "ui", "ui", "Shows keys, their history and the cluster in a browser"),
     "lease": ("Key-value", "lease", "lease", "Grants, revokes, lists and renews leases"),
     "validate": ("Pipelines", "pipeline", "validate", "Checks files without a server"),

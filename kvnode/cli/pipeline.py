@@ -1,4 +1,4 @@
-"""The commands `validate`, `diff`, `import`, `history`, `revert`, `rollback` and `export`.
+"""The commands `validate`, `diff`, `import`, `history`, `revert`, `rollback`, `export` and `du`.
 
 `kvnode.pipeline` is imported only when a command runs, because it needs the `import` extra.
 """
@@ -11,11 +11,14 @@ import shlex
 import signal
 import sys
 from collections.abc import Iterator
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, closing, contextmanager
+from functools import partial
 from io import BufferedReader
 from itertools import groupby
 from typing import TYPE_CHECKING, Any, cast
 
+from kvnode.base.codes import Code
+from kvnode.base.errors import RequestError
 from kvnode.base.limits import REQUEST_BYTES_CEILING, REQUEST_BYTES_DEFAULT
 from kvnode.cli.fault import (
     EXIT_ARGS,
@@ -33,7 +36,7 @@ from kvnode.cli.session import GLOBAL, client_command, connect, output
 if TYPE_CHECKING:
     from kvnode.cli.pipeline_output import Display
     from kvnode.client.client import Client
-    from kvnode.pipeline import Files, Plan, Result
+    from kvnode.pipeline import Files, Plan, Result, Usage
 
 _CALL_SECONDS = 30.0
 _NOT_IN_UNDO = ("password", "auth_jwt_token", "write_out")
@@ -53,12 +56,15 @@ def _parse_documents(text: str) -> str | list[int]:
 
 
 _PREFIX = Flag("prefix", "The folder of keys to work on, such as /shop/", parse=os.fsencode)
+_PROGRESS_FLAGS = (
+    switch("progress", "Show a progress bar  [on a terminal]", None),
+    switch("no-progress", "Do not show a progress bar"),
+)
 _TARGET_FLAGS = (
     _PREFIX,
     Flag("exclude", "Keys below the prefix that belong to others, such as 'team/**'; "
          "comma-separated or repeated", None, "PATTERNS", repeats=True),
-    switch("progress", "Show a progress bar  [on a terminal]", None),
-    switch("no-progress", "Do not show a progress bar"),
+    *_PROGRESS_FLAGS,
 )
 _LISTS = choice("lists", "A list is one json value, or has numbered keys, or padded "
                 "ones that sort as its items do  [json]", ("json", "numbered", "padded"))
@@ -261,16 +267,80 @@ def export(args: Args) -> None:
             lists=args.lists or "json", progress=display.progress))
 
 
+@client_command(
+    "[PREFIX]",
+    Flag("snapshot", "Read this snapshot instead of a running store", None, "FILE"),
+    number("depth", "List folders down to so many levels below the prefix  [2]", 2, 0),
+    number("limit", "List only so many of the largest folders (0 = all)  [20]", 20, 0),
+    number("top", "List so many of the largest and the most often written keys  [10]", 10, 0),
+    *_PROGRESS_FLAGS,
+)
+def du(args: Args) -> None:
+    """Shows what fills the store: the largest folders and keys, and the most often written keys.
+
+    kvnode du
+    kvnode du /registry/ --depth 1 -w json
+    kvnode du --snapshot backup.db
+
+    Sizes are those of keys and values. History is what a compaction would free. It reads all
+    values below the prefix and writes nothing, so it also works when the store is full.
+    """
+    from kvnode import pipeline
+
+    words = positional(args, 0, "du takes at most one prefix", optional=1)
+    options = {"prefix": os.fsencode(words[0]) if words else b"", "depth": args.depth,
+               "limit": args.limit or None, "top": args.top}
+    with _display(args) as display:
+        if args.snapshot is not None:
+            found = _snapshot_usage(args.snapshot, display, options)
+        else:
+            with connect(args, timeout=_CALL_SECONDS) as client, _prefix_hint():
+                found = pipeline.usage(client, progress=display.progress, **options)
+        display.usage(found)
+    if not found.largest and words and args.snapshot is None and os.path.isfile(words[0]):
+        report(f"Note: {words[0]} was taken as a prefix; to read that file, use --snapshot")
+
+
+def _snapshot_usage(path: str, display: Display, options: dict[str, Any]) -> Usage:
+    from kvnode.etcd_files.buckets import read_heads
+    from kvnode.etcd_files.source import Source
+    from kvnode.pipeline.disk_usage import usage_of_records
+
+    with closing(Source(path)) as source:
+        if source.has_checksum:
+            display.progress("checking", 0, None)
+            source.check()
+        return usage_of_records(
+            source.records(partial(display.progress, "reading")),
+            compacted=read_heads(source.file).compacted, progress=display.progress, **options)
+
+
+@contextmanager
+def _prefix_hint() -> Iterator[None]:
+    try:
+        yield
+    except RequestError as error:
+        if error.code != Code.PERMISSION_DENIED:
+            raise
+        raise Fault(str(error), hint="name a folder that you may read completely, as in "
+                    "`kvnode du /shop/`; `kvnode role get ROLE` lists them") from None
+
+
 @contextmanager
 def _session(args: Args) -> Iterator[tuple[Client, Display]]:
+    with _display(args) as display, connect(args, timeout=_CALL_SECONDS) as client:
+        yield client, display
+
+
+@contextmanager
+def _display(args: Args) -> Iterator[Display]:
     from kvnode.cli.pipeline_output import Display
 
     as_json = output(args, "fields", "protobuf", "table").name == "json"
     with_bar = sys.stderr.isatty() if args.progress is None else args.progress
     display = Display(as_json, with_bar and not args.no_progress)
     try:
-        with connect(args, timeout=_CALL_SECONDS) as client:
-            yield client, display
+        yield display
     finally:
         display.remove_bar()
 

@@ -11,13 +11,15 @@ from difflib import unified_diff
 from itertools import islice
 from typing import Any
 
+from kvnode.cli.cluster_view import human_bytes
 from kvnode.cli.printing import discard_output, report, write_line
-from kvnode.pipeline import Change, Exported, History, Plan, Result, Summary
+from kvnode.pipeline import Change, Exported, History, Plan, Result, Size, Summary, Usage
 from kvnode.pipeline.keys import printable
 
 _SIGNS = {"added": "+", "changed": "~", "deleted": "-"}
 _COLOURS = {"+": 32, "~": 33, "-": 31}
 _HISTORY_KEYS = 3
+_SHOWN_KEY_BYTES = 200
 _DIFF_PAIRS_MAX = 250_000       # of lines; in the worst case, difflib takes cubic time
 
 
@@ -124,6 +126,23 @@ class Display:
         _report_leased(exported.leased)
         report(f"{exported.keys:,} exported; revision {exported.revision}")
 
+    def usage(self, usage: Usage) -> None:
+        """Prints the largest folders and keys, and the most often written keys."""
+        self.remove_bar()
+        if self._as_json:
+            write_line(_json({
+                "revision": usage.revision, "compacted": usage.compacted,
+                "has_history": usage.has_history, "total": _size_fields("prefix", usage.total),
+                "folder_count": usage.folder_count,
+                "folders": [_size_fields("prefix", size) for size in usage.folders],
+                "largest": [_size_fields("key", size) for size in usage.largest],
+                "most_written": [_size_fields("key", size) for size in usage.most_written]}))
+        else:
+            write_line("\n".join(_usage_lines(usage)))
+        if not usage.has_history:
+            report("Warning: history is not counted, because the store was compacted again and "
+                   "again while it was read", "save a snapshot, and use `kvnode du --snapshot`")
+
     def _write_keys(self, summary: Summary, count: int, indent: str = "") -> None:
         for action, key in summary.first_keys[:count]:
             self._write_signed(_SIGNS[action], printable(key), indent)
@@ -139,6 +158,33 @@ class Display:
 def _report_leased(count: int) -> None:
     if count:
         report(f"Note: {count:,} left out because of a lease")
+
+
+def _usage_lines(usage: Usage) -> Iterator[str]:
+    def line(keys: str, live: str, history: str, writes: str, name: str) -> str:
+        return f"{keys:>11} {live:>8} {history:>8} {writes:>11}  {name}"
+
+    def row(size: Size, name: str = "") -> str:
+        name = name or printable(size.key[:_SHOWN_KEY_BYTES])
+        return line(f"{size.keys:,}", human_bytes(size.live_bytes), human_bytes(size.history_bytes),
+                    f"{size.writes:,}", name + "..." * (len(size.key) > _SHOWN_KEY_BYTES))
+
+    yield line("KEYS", "LIVE", "HISTORY", "WRITES", "FOLDER")
+    yield row(usage.total, f"{printable(usage.total.key)} (total)".lstrip())
+    yield from map(row, usage.folders)
+    if more := usage.folder_count - len(usage.folders):
+        yield line("", "", "", "", f"... and {more:,} more; --limit 0 lists all")
+    for title, sizes in (("LARGEST", usage.largest), ("MOST WRITTEN", usage.most_written)):
+        if sizes:
+            yield "\n" + line("KEYS", "LIVE", "HISTORY", "WRITES", title)
+            yield from map(row, sizes)
+    since = f"; history and writes since revision {usage.compacted}" if usage.compacted else ""
+    yield f"\nAt revision {usage.revision}{since}"
+
+
+def _size_fields(name: str, size: Size) -> dict[str, object]:
+    return {**_field(name, size.key), "keys": size.keys, "live_bytes": size.live_bytes,
+            "history_bytes": size.history_bytes, "writes": size.writes}
 
 
 def _value_lines(change: Change) -> Iterator[tuple[str, str]]:

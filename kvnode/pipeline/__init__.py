@@ -14,6 +14,7 @@ The data flows through these modules:
     reversal                   or find the changes that undo some revisions
     plans, deletions, writer   check the safeguards, and write the changes
     lost_writes                find out what became of a write without a response
+    disk_usage                 `kvnode du`: find out what fills a prefix
 """
 
 from kvnode.base.extras import need
@@ -23,6 +24,7 @@ for _package in ("msgspec", "yaml", "dotenv", "javaproperties"):
 
 # ruff: noqa: E402
 from kvnode.pipeline.changes import Change, PartialWriteError, Result, Summary, UnknownOutcomeError
+from kvnode.pipeline.disk_usage import Size, Usage, usage
 from kvnode.pipeline.errors import ConflictError, PipelineError, Problem, SourceError
 from kvnode.pipeline.exports import Exported, export
 from kvnode.pipeline.files import Files
@@ -32,7 +34,7 @@ from kvnode.pipeline.sources import Store, Validated, validate
 
 __all__ = [
     "Change", "ConflictError", "Exported", "Files", "History", "PartialWriteError", "PipelineError",
-    "Plan", "Problem", "Result", "Revision", "SourceError", "Store", "Summary",
-    "UnknownOutcomeError", "Validated", "compare_revisions", "export", "history", "plan",
-    "plan_revert", "plan_rollback", "validate",
+    "Plan", "Problem", "Result", "Revision", "Size", "SourceError", "Store", "Summary",
+    "UnknownOutcomeError", "Usage", "Validated", "compare_revisions", "export", "history", "plan",
+    "plan_revert", "plan_rollback", "usage", "validate",
 ]

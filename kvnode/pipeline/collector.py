@@ -8,11 +8,9 @@ from __future__ import annotations
 
 import os
 import sys
-from bisect import bisect_right
 from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass, field
-from operator import attrgetter
 from pathlib import Path
 from typing import Literal
 
@@ -23,14 +21,12 @@ from kvnode.pipeline.errors import PipelineError, Problem, SourceError, place
 from kvnode.pipeline.formats.tree import DocumentError, Entry, Layers, Map
 from kvnode.pipeline.keys import key_below, printable
 from kvnode.pipeline.progress import Progress, no_progress
-from kvnode.pipeline.spool import Spool
+from kvnode.pipeline.spool import Spool, key_of, merge_runs
 
 _RECORD_OVERHEAD_BYTES = 170    # of a record's Python objects
 _EXCERPT_BYTES = 64 << 10
 # The records of a source may be this many times its size, plus a fixed number of bytes.
 _EXPANSION_FACTOR, _EXPANSION_BYTES = 100, 8 << 20
-
-key_of = attrgetter("key")
 
 
 class Record(msgspec.Struct, array_like=True, gc=False):
@@ -164,7 +160,7 @@ class Collector:
         """Returns all that was collected. Errors: SourceError."""
         self._end_run()
         records, problems = self.contents.records, self.contents.problems
-        for batch in _batches([self._spool.pages(run) for run in self._runs]):
+        for batch in merge_runs([self._spool.pages(run) for run in self._runs]):
             records.extend(self._sorted_unique(batch))
             self._progress("sorting", records.item_count, self._spool.item_count)
         if any(problem.unreadable or not self._skip_invalid for problem in problems):
@@ -195,19 +191,3 @@ class Collector:
             return later if later.file >= earlier.file else earlier
         self.reject_duplicate(f"the key {printable(later.key)}", earlier, later)
         return earlier
-
-
-def _batches(runs: list[Iterator[list[Record]]]) -> Iterator[list[Record]]:
-    """Cuts sorted runs of unique keys into batches. A batch has smaller keys than the next one.
-
-    Unlike heapq.merge, it moves slices, so that no Python code runs for each record.
-    """
-    pages = [next(run, []) for run in runs]
-    while any(pages):
-        last_key = min(page[-1].key for page in pages if page)
-        batch: list[Record] = []
-        for number, page in enumerate(pages):
-            cut = bisect_right(page, last_key, key=key_of)
-            batch += page[:cut]
-            pages[number] = page[cut:] or next(runs[number], [])
-        yield batch

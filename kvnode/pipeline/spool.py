@@ -7,7 +7,9 @@ from __future__ import annotations
 
 import os
 import weakref
+from bisect import bisect_right
 from collections.abc import Iterator
+from operator import attrgetter
 from tempfile import SpooledTemporaryFile
 from typing import Generic, TypeVar
 
@@ -17,6 +19,7 @@ from kvnode.base.folders import temporary_folder
 from kvnode.base.limits import PIPELINE_PAGE_BYTES, PIPELINE_SPOOL_BYTES
 
 T = TypeVar("T")
+key_of = attrgetter("key")
 
 
 class Spool(Generic[T]):
@@ -57,3 +60,19 @@ class Spool(Generic[T]):
     def __iter__(self) -> Iterator[T]:
         for page in self.pages():
             yield from page
+
+
+def merge_runs(runs: list[Iterator[list[T]]]) -> Iterator[list[T]]:
+    """Cuts sorted runs of unique keys into batches. A batch has smaller keys than the next one.
+
+    Unlike heapq.merge, it moves slices, so that no Python code runs for each record.
+    """
+    pages = [next(run, []) for run in runs]
+    while any(pages):
+        last_key = min(page[-1].key for page in pages if page)
+        batch: list[T] = []
+        for number, page in enumerate(pages):
+            cut = bisect_right(page, last_key, key=key_of)
+            batch += page[:cut]
+            pages[number] = page[cut:] or next(runs[number], [])
+        yield batch

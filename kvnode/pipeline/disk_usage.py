@@ -1,0 +1,275 @@
+"""Finds out what fills a store: keys, live bytes and history for each folder, as `kvnode du` shows.
+
+A record is one stored version of a key, or its deletion. A snapshot lists its records. A running
+store's records are its keys at the compacted revision, and all events since. A record's size is
+that of its key and value. The last record of a key is live, unless it is a deletion.
+
+Invariants:
+  1. It only reads, and only below the prefix. So it works during NOSPACE, and for a limited user.
+  2. The figures are exact for one revision, unless `Usage.has_history` is False.
+  3. Memory is bounded. Keys are sorted through a spool, so only the folders of one key are open.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import suppress
+from dataclasses import dataclass, replace
+from heapq import nlargest
+from operator import attrgetter
+
+import msgspec
+
+from kvnode.base.errors import CompactedError
+from kvnode.base.limits import PIPELINE_RUN_BYTES
+from kvnode.client.client import Client
+from kvnode.client.messages import Data, prefix_range
+from kvnode.client.results import KeyValue
+from kvnode.pipeline.errors import PipelineError
+from kvnode.pipeline.keys import as_folder
+from kvnode.pipeline.progress import Progress, no_progress
+from kvnode.pipeline.spool import Spool, key_of, merge_runs
+from kvnode.pipeline.store_reader import StoreReader
+
+_ATTEMPTS = 3
+_SIZE_OVERHEAD_BYTES = 170      # of a Size's Python objects
+_next_folder = re.compile(rb"/*+[^/]++/").match     # a folder's name is never empty
+
+
+class Size(msgspec.Struct, array_like=True, gc=False):
+    """What a key takes, or a folder with everything below it. Bytes are those of keys and values.
+
+    `keys` counts live keys. `history_bytes` is what a compaction would free: old versions and
+    deletions. `writes` counts the puts and deletes since the last compaction.
+    """
+
+    key: bytes
+    keys: int = 0
+    live_bytes: int = 0
+    history_bytes: int = 0
+    writes: int = 0
+
+
+@dataclass(frozen=True, kw_only=True)
+class Usage:
+    """What fills a prefix. Largest means live bytes and history together.
+
+    `folders` are the largest of `folder_count`, the largest first. `most_written` leaves out keys
+    with fewer than two writes. `compacted` is the oldest stored revision, or 0.
+    """
+
+    revision: int
+    compacted: int
+    total: Size
+    folders: list[Size]
+    folder_count: int
+    largest: list[Size]
+    most_written: list[Size]
+    has_history: bool = True
+    """False if compactions kept removing the history while it was read. Then only live keys are
+    counted, each as it was when it was read."""
+
+
+def usage(
+    client: Client, *, prefix: Data = "", depth: int = 2, limit: int | None = 20, top: int = 10,
+    progress: Progress = no_progress,
+) -> Usage:
+    """Returns what fills a prefix. It reads all its values and history, and writes nothing.
+
+    depth: list the folders down to so many levels below the prefix.
+    limit: list only so many of the largest folders. None lists all.
+    top: list so many of the largest keys, and of the most often written ones.
+    progress: as for `plan`.
+
+    Errors: the client's errors. It needs read permission on the prefix.
+    """
+    prefix = as_folder(prefix)
+
+    def measure(read: Callable[..., Iterator[list[KeyValue]]], compacted: int) -> Usage:
+        revision = client.range(prefix or b"\0", count_only=True).revision
+        return usage_of_records(
+            read(client, prefix, compacted, revision, progress), revision=revision,
+            compacted=compacted, prefix=prefix, depth=depth, limit=limit, top=top,
+            progress=progress)
+
+    compacted = 0
+    for _ in range(_ATTEMPTS):
+        try:
+            return measure(_stored_records, 0)
+        except CompactedError as error:
+            compacted = error.revision
+        with suppress(CompactedError):
+            return measure(_stored_records, compacted)
+    return replace(measure(_live_records, compacted), has_history=False, most_written=[])
+
+
+def usage_of_records(
+    pages: Iterable[list[KeyValue]], *, revision: int = 0, compacted: int = 0, prefix: Data = "",
+    depth: int = 2, limit: int | None = 20, top: int = 10, progress: Progress = no_progress,
+) -> Usage:
+    """Like `usage`, for records in which each key's versions are in order.
+
+    A deletion has version 0. Records outside the prefix only raise `revision`.
+    """
+    prefix = as_folder(prefix)
+    sorter = _Sorter(prefix, compacted)
+    for page in filter(None, pages):
+        sorter.add(page)
+        revision = max(revision, page[-1].mod_revision)
+    folders = _Folders(prefix, depth, limit)
+    largest: list[Size] = []
+    most_written: list[Size] = []
+    for sizes in sorter.batches(progress):
+        folders.add(sizes)
+        largest = nlargest(top, largest + sizes, _all_bytes)
+        most_written += [size for size in sizes if size.writes > 1]
+        most_written = nlargest(top, most_written, attrgetter("writes"))
+    total = folders.finish()
+    return Usage(revision=max(revision, compacted, 1), compacted=compacted, total=total,
+                 folders=folders.largest, folder_count=folders.count, largest=largest,
+                 most_written=most_written)
+
+
+def _stored_records(
+    client: Client, prefix: bytes, compacted: int, revision: int, progress: Progress
+) -> Iterator[list[KeyValue]]:
+    """Yields the records up to `revision`. Errors: CompactedError if some are gone."""
+    if compacted:
+        try:
+            yield from _keys(StoreReader(client, compacted), prefix, progress)
+        except PipelineError:
+            raise CompactedError(compacted) from None
+    done = 0
+    for events in client.past_events(prefix, prefix=True, start_revision=compacted):
+        # The puts of the compacted revision are among its keys, but its deletions are not.
+        yield [event.kv for event in events if event.kv.mod_revision <= revision
+               and (event.kv.mod_revision > compacted or event.type == "DELETE")]
+        done += len(events)
+        share = (events[-1].kv.mod_revision - compacted + 1) / (revision - compacted + 1)
+        progress("reading history", done, round(done / min(share, 1)))
+
+
+def _live_records(
+    client: Client, prefix: bytes, compacted: int, revision: int, progress: Progress
+) -> Iterator[list[KeyValue]]:
+    """Yields the live keys. No compaction can interrupt it."""
+    reader = StoreReader(client)
+    for page in _keys(reader, prefix, progress):
+        reader.revision = 0
+        yield page
+
+
+def _keys(reader: StoreReader, prefix: bytes, progress: Progress) -> Iterator[list[KeyValue]]:
+    done, total = 0, reader.client.range(prefix, prefix=True, count_only=True).count
+    for page in reader.pages(*prefix_range(prefix)):
+        done += len(page)
+        progress("reading keys", done, max(done, total))
+        yield page
+
+
+def _all_bytes(size: Size) -> int:
+    return size.live_bytes + size.history_bytes
+
+
+def _append(size: Size, later: Size) -> None:
+    """Adds later records of the same key, which turn its live record into history."""
+    size.history_bytes += size.live_bytes + later.history_bytes
+    size.keys, size.live_bytes = later.keys, later.live_bytes
+    size.writes += later.writes
+
+
+class _Sorter:
+    """Sums up the records of each key, and returns the sums in the order of the keys."""
+
+    def __init__(self, prefix: bytes, compacted: int) -> None:
+        self._prefix, self._compacted = prefix, compacted
+        self._run: dict[bytes, Size] = {}
+        self._run_bytes = 0
+        self._spool = Spool(list[Size])
+        self._runs: list[slice] = []
+
+    def add(self, records: list[KeyValue]) -> None:
+        run, prefix, compacted = self._run, self._prefix, self._compacted
+        for record in records:
+            key = record.key
+            if not key.startswith(prefix):
+                continue
+            writes = 1 if record.mod_revision > compacted else 0
+            size = (Size(key, 1, len(key) + len(record.value), 0, writes) if record.version
+                    else Size(key, 0, 0, len(key), writes))
+            if (known := run.setdefault(key, size)) is size:
+                self._run_bytes += len(key) + _SIZE_OVERHEAD_BYTES
+            else:
+                _append(known, size)
+        if self._run_bytes > PIPELINE_RUN_BYTES:
+            self._end_run()
+
+    def batches(self, progress: Progress) -> Iterator[list[Size]]:
+        self._end_run()
+        done = 0
+        for batch in merge_runs([self._spool.pages(run) for run in self._runs]):
+            batch.sort(key=key_of)
+            unique = batch[:1]
+            for size in batch[1:]:
+                if size.key == unique[-1].key:
+                    _append(unique[-1], size)
+                else:
+                    unique.append(size)
+            yield unique
+            done += len(batch)
+            progress("adding up", done, self._spool.item_count)
+
+    def _end_run(self) -> None:
+        self._runs.append(self._spool.extend(sorted(self._run.values(), key=key_of)))
+        self._run, self._run_bytes = {}, 0
+
+
+class _Folders:
+    """Adds up sorted keys by folder, and keeps the largest folders."""
+
+    def __init__(self, prefix: bytes, depth: int, limit: int | None) -> None:
+        self.largest: list[Size] = []
+        self.count = 0
+        self._depth, self._limit = depth, limit
+        self._open = [Size(prefix)]     # the folders of the last key, from the prefix down
+
+    def add(self, sizes: list[Size]) -> None:
+        path, depth = self._open, self._depth
+        folder = path[-1]
+        for size in sizes:
+            key = size.key
+            while not key.startswith(folder.key):
+                folder = self._close()
+            while len(path) <= depth and (match := _next_folder(key, len(folder.key))):
+                path.append(folder := Size(key[: match.end()]))
+            _include(folder, size)
+        if self._limit is not None:
+            self._sort()
+
+    def finish(self) -> Size:
+        """Returns the total of the prefix."""
+        while len(self._open) > 1:
+            self._close()
+        self._sort()
+        return self._open[0]
+
+    def _close(self) -> Size:
+        """Ends the innermost folder, and returns its parent."""
+        folder = self._open.pop()
+        _include(self._open[-1], folder)
+        self.largest.append(folder)
+        self.count += 1
+        return self._open[-1]
+
+    def _sort(self) -> None:
+        self.largest.sort(key=key_of)       # a folder comes before a subfolder of the same size
+        self.largest.sort(key=_all_bytes, reverse=True)
+        self.largest = self.largest[: self._limit]
+
+
+def _include(folder: Size, size: Size) -> None:
+    folder.keys += size.keys
+    folder.live_bytes += size.live_bytes
+    folder.history_bytes += size.history_bytes
+    folder.writes += size.writes
