@@ -277,6 +277,7 @@ def test_the_disk_is_full(operator: Operator) -> None:
                 client.put(f"big/{number}", bytes(200_000))
         eventually(lambda: "ALARM NOSPACE" in operator.run(HEALTH_PAGES))
         assert "NOSPACE" in operator.run("kvnode alarm list")
+        assert "big/" in operator.run("kvnode du")
         operator.run(f"kvnode del --prefix big/\n{compact}kvnode defrag")
         eventually(lambda: operator.run(HEALTH_PAGES).count('"health":"true"') == 3)
 
