@@ -96,6 +96,11 @@ cdef class Admission:
             if need != NEED_KEYS and user == USER_NOBODY or need == NEED_WATCH \
                     and user == USER_INVALID:
                 return CODE_OK               # each watch is refused, but the stream stays open
+            # Authentication may have been turned off since the last read.
+            if self.newest is not None and isinstance(found := self.newest(), RangeReader):
+                self.use_snapshot(found)
+                if not self.on:
+                    return CODE_OK
             return CODE_USER_EMPTY if user == USER_NOBODY else CODE_INVALID_AUTH_TOKEN
         found = self.newest() if self.newest is not None else CODE_UNAVAILABLE
         if found == CODE_QUARANTINED:
