@@ -85,6 +85,16 @@ groups:
             expires in {{ $value | printf "%.0f" }} days.
           runbook_url: docs/operations.md#a-certificate-has-expired
 
+      - alert: KvnodeClockSkew
+        expr: kvnode_peer_clock_skew_seconds{job=~".*kvnode.*"} > 1
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: >-
+            The clocks of {{ $labels.instance }} and of member {{ $labels.Remote }}
+            differ by {{ $value | humanizeDuration }}.
+          runbook_url: docs/operations.md#the-clocks-differ
+
       - alert: KvnodeSlowDisk
         expr: |-
           histogram_quantile(0.99,

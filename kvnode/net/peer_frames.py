@@ -13,7 +13,7 @@ Payloads:
     CHUNK_ACK        ChunkAck
     LEASE_REQUEST    Forwarded, with a LeaseQuery (net/frames)
     LEASE_RESPONSE   Forwarded, with a LeaseAnswer
-    PING, PONG       Ping
+    PING, PONG       Ping, Pong
     MEMBER_REQUEST   ChangeMember (net/frames)
     MEMBER_RESPONSE  MemberChanged
     REMOVED          text. The receiver was removed from the cluster.
@@ -177,6 +177,13 @@ class Ping(Payload, layout="Q*"):
 
     sent_us: int
     table: bytes = b""      # net/members, with only the sender
+
+
+class Pong(Payload, layout="QQ"):
+    """The PING's `sent_us`, and the responder's wall clock in microseconds since 1970."""
+
+    sent_us: int
+    wall_us: int
 
 
 class Report(NamedTuple):

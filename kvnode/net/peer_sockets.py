@@ -41,12 +41,12 @@ import zmq
 from kvnode._core.net.socket_set import SocketSet
 from kvnode._core.net.zmq_io import SocketIO
 from kvnode._core.shared import meters, metrics
-from kvnode.base.clock import monotonic_us
+from kvnode.base.clock import monotonic_us, wall_us
 from kvnode.base.errors import ConfigError, DecodeError
 from kvnode.base.limits import ENTRY_BYTES_MAX, KIB, MEMBERS_MAX, MIB
 from kvnode.net.members import Member, decode_members, encode_members
 from kvnode.net.peer_endpoints import PeerEndpoints, host_to_look_up, with_host
-from kvnode.net.peer_frames import PeerFrame, Ping
+from kvnode.net.peer_frames import PeerFrame, Ping, Pong
 from kvnode.net.peer_header import Header, Incoming, decode_header, split_reply
 from kvnode.net.resolver import Resolver, addresses_of
 from kvnode.net.router import binding
@@ -172,6 +172,8 @@ class _Peer:
     def _set_reached(self, reached: bool) -> None:
         self.reached = reached      # an urgent connection is established
         metrics.PEER_ACTIVE.set(reached, self.series)
+        if not reached:
+            metrics.PEER_CLOCK_SKEW.set(0, self.series)
 
     def close(self) -> None:
         if not self.urgent.socket.closed:
@@ -360,8 +362,8 @@ class PeerSockets(SocketSet):
     # --- round trips ----------------------------------------------------------------------------
 
     def ping(self) -> None:
-        """Sends PING to each connected member, to measure round-trip times for the metrics. Looks
-        up the names of the others again, because they may have moved. Call it once a second."""
+        """Sends PING to each connected member, to measure round trips and clock skew. Looks up
+        the names of the others again, because they may have moved. Call it once a second."""
         self._forget_silent_newcomers()
         for peer in self._peers.values():
             if not peer.reached:
@@ -389,7 +391,7 @@ class PeerSockets(SocketSet):
                     self._newcomers[row.id] = urls
                     self.set_members(self._urls)
                     break
-        self.send(frame.sender, PeerFrame.PONG, Ping(ping.sent_us).encode(), urgent=True)
+        self.send(frame.sender, PeerFrame.PONG, Pong(ping.sent_us, wall_us()).encode(), urgent=True)
 
     def _urls_to_try(self, sender: Member) -> tuple[str, ...]:
         """Returns the URLs for the sender of a PING, or () if the PING changes nothing."""
@@ -401,10 +403,15 @@ class PeerSockets(SocketSet):
         return (*self._urls[sender.id], *new) if new else ()
 
     def on_pong(self, frame: Incoming) -> None:
-        """Records a round-trip time."""
-        took = monotonic_us() - Ping.decode(frame.payload).sent_us
+        """Records a round-trip time, and the skew between the two wall clocks."""
+        pong, now_us = Pong.decode(frame.payload), wall_us()
+        took = monotonic_us() - pong.sent_us
         if 0 <= took <= ROUND_TRIP_US_MAX:
-            metrics.PEER_ROUND_TRIP_TIME.observe(took * 1000, 1, meters.peer_series(frame.sender))
+            series = meters.peer_series(frame.sender)
+            metrics.PEER_ROUND_TRIP_TIME.observe(took * 1000, 1, series)
+            # The peer read its clock at some time during the trip, so a slow link is no skew.
+            skew_us = max(0, pong.wall_us - now_us, now_us - took - pong.wall_us)
+            metrics.PEER_CLOCK_SKEW.set(skew_us, series)
 
     # --- receiving ------------------------------------------------------------------------------
 

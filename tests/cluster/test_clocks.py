@@ -6,6 +6,7 @@ libfaketime is preloaded to fake the wall clock. The monotonic clock is not chan
 from __future__ import annotations
 
 import platform
+import re
 import subprocess
 import sys
 import threading
@@ -16,7 +17,8 @@ import pytest
 
 from kvnode.client.client import Client
 from tests.cluster.nemesis import Trial, trial
-from tests.support.cluster import Cluster
+from tests.support.cluster import Cluster, serving
+from tests.support.corruption import page
 from tests.support.linear import wait_until
 
 LIBRARY = Path(f"/usr/lib/{platform.machine()}-linux-gnu/faketime/libfaketimeMT.so.1")
@@ -100,6 +102,23 @@ def test_wall_clocks_jump(tmp_path: Path) -> None:
             keeper.join(30)
             assert not keeper.early and keeper.count > 10, (keeper.early, keeper.count)
         check_faketime(clocks, cluster)
+
+
+@pytest.mark.slow(seconds=15)
+@pytest.mark.skipif(not LIBRARY.exists(), reason="needs libfaketime")
+def test_members_report_a_wrong_clock(tmp_path: Path) -> None:
+    def skews() -> list[list[int]]:
+        """Returns each member's skews in hours."""
+        found = (re.findall(r"^kvnode_peer_clock_skew_seconds\S+ (\S+)", page(node, "/metrics"),
+                            re.MULTILINE) for node in cluster.nodes)
+        return [sorted(round(float(text) / HOUR) for text in texts) for texts in found]
+
+    cluster = Cluster(tmp_path, 3)
+    clocks = Clocks(tmp_path, cluster)
+    with serving(cluster):
+        for hours, expected in ((-1, [[1, 1], [0, 1], [0, 1]]), (0, [[0, 0]] * 3)):
+            clocks.jump(0, hours * HOUR)
+            wait_until("the skews", lambda expected=expected: skews() == expected)
 
 
 def shift_clock(made: Trial, clocks: Clocks, turn: int, seconds: int) -> None:

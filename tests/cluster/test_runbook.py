@@ -308,6 +308,16 @@ def test_a_certificate_has_expired(operator: Operator) -> None:
 
 
 @slow
+def test_the_clocks_differ(operator: Operator) -> None:
+    """test_clocks.py shifts real clocks."""
+    (move_leader,) = BLOCKS["The clocks differ"]
+    node = next(n for n in operator.nodes if not operator.metric(n, "etcd_server_is_leader"))
+    wait(lambda: 0 <= operator.metric(node, "kvnode_peer_clock_skew_seconds") < 1)
+    operator.run(move_leader, {HEALTHY_ID: operator.ids[node]})
+    wait(lambda: operator.metric(node, "etcd_server_is_leader") == 1)
+
+
+@slow
 def test_it_is_slow(operator: Operator) -> None:
     (move_leader,) = BLOCKS["It is slow"]
     section = PAGE[PAGE.index("## It is slow"):PAGE.index("## Data is corrupt")]

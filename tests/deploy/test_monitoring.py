@@ -122,6 +122,8 @@ def test_each_alert_links_to_its_section() -> None:
 @pytest.mark.parametrize("alert, series, quiet_at, fires_at", [
     ("KvnodeNoBackup", {"kvnode_backup_age_seconds": "_x1700 0+60x100"}, ["25h", "29h"], "27h"),
     ("KvnodeBackupOverdue", {"kvnode_backup_age_seconds": "0+60x1800"}, ["25h"], "27h"),
+    ("KvnodeClockSkew", {"kvnode_peer_clock_skew_seconds": "0.2x60 30x10 0x60"}, ["50m", "80m"],
+     "65m"),
     ("KvnodeClusterIdMismatch", {"kvnode_cluster_id_mismatches_total": "0x60 0+60x60 3600x60"},
      ["50m", "150m"], "65m"),
 ])

@@ -10,10 +10,13 @@ import time
 from collections.abc import Iterator
 from contextlib import closing
 from dataclasses import replace
+from unittest.mock import Mock
 
 import pytest
 import zmq
 
+from kvnode._core.shared import metrics
+from kvnode.base.clock import monotonic_us, wall_us
 from kvnode.base.errors import ConfigError, DecodeError
 from kvnode.base.versions import FORMAT
 from kvnode.net import peer_sockets
@@ -123,6 +126,27 @@ def test_a_name_is_looked_up_until_one_of_its_addresses_responds(
             if not select.select([one], [], [], 0.02)[0]:
                 one.ping()
     assert "DNS failed (no response)" in caplog.text
+
+
+@pytest.mark.parametrize("ahead_seconds, trip_seconds, least, most", [
+    (3600, 0, 3500, 3600), (-3600, 0, 3500, 3600), (0, 0, 0, 0), (-100, 200, 0, 0)])
+def test_clock_skew(
+    pair: Pair, monkeypatch: pytest.MonkeyPatch, ahead_seconds: int, trip_seconds: int, least: int,
+    most: int,
+) -> None:
+    """In the last case, the PONG was on its way for a long time."""
+    one, two, _ = pair
+    monkeypatch.setattr(peer_sockets, "monotonic_us", lambda: monotonic_us() + trip_seconds * 10**6)
+    send(two, 1, b"connected", urgent=True)
+    wait(one)
+    send(one, 2, Ping(monotonic_us(), encode_members([])).encode())
+    with monkeypatch.context() as there:
+        there.setattr(peer_sockets, "wall_us", lambda: wall_us() + ahead_seconds * 10**6)
+        two.on_ping(*wait(two))
+    (pong,) = wait(one)
+    monkeypatch.setattr(metrics, "PEER_CLOCK_SKEW", gauge := Mock())
+    one.on_pong(pong)
+    assert least * 10**6 <= gauge.set.call_args.args[0] <= most * 10**6
 
 
 def test_newcomers_that_stop_pinging_give_up_their_slots(

@@ -43,7 +43,7 @@ class Counter(Meter):
 class Gauge(Meter):
     def __init__(
         self, name: str, help: str, *, labels: Iterable[Mapping[str, str]] = (),
-        peer_label: str = "",
+        peer_label: str = "", unit: float = 1,
     ) -> None: ...
     def set(self, value: int, series: int = 0) -> None: ...
 

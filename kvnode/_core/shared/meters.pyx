@@ -137,8 +137,8 @@ cdef class Counter(Meter):
 cdef class Gauge(Meter):
     """A current value. It is 0 again after the restart of its process."""
 
-    def __init__(self, str name, str help, *, labels=(), str peer_label=""):
-        Meter.__init__(self, "gauge", name, help, 1, labels, peer_label, 1, 1)
+    def __init__(self, str name, str help, *, labels=(), str peer_label="", double unit=1):
+        Meter.__init__(self, "gauge", name, help, 1, labels, peer_label, unit, 1)
 
     cpdef void set(self, uint64_t value, size_t series=0) noexcept nogil:
         kv_meter_store(cells_of(self, own, series), value)

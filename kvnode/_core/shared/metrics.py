@@ -165,6 +165,9 @@ PEER_SEND_FAILURES = Counter(
 PEER_ROUND_TRIP_TIME = Histogram(
     "etcd_network_peer_round_trip_time_seconds", "Round-trip time to a member.",
     doubling(0.0001, 16), peer_label="To")
+PEER_CLOCK_SKEW = Gauge(
+    "kvnode_peer_clock_skew_seconds", "How far a member's clock is at least from this one's.",
+    peer_label="Remote", unit=1e6)
 SNAPSHOTS_SENT = Counter(
     "etcd_network_snapshot_send_success", "Snapshots delivered to a member.", peer_label="To")
 SNAPSHOT_SEND_FAILURES = Counter(
