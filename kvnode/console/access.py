@@ -22,6 +22,7 @@ from kvnode.client.messages import prefix_range
 Json = dict[str, Any]
 NO_END = b"\0"
 PROBE_SECONDS = 3.0
+_FAR_FUTURE = (1 << 63) - 1
 
 
 class Span(NamedTuple):
@@ -93,8 +94,11 @@ class Access:
                     return True
         try:
             with suppress(RequestError):    # the reads that follow report it
-                key = (self._readable or [EVERYTHING])[0].start
-                self._client.range(key, count_only=True, timeout=PROBE_SECONDS)
+                if self._is_known:
+                    key = (self._readable or [EVERYTHING])[0].start
+                    self._client.range(key, count_only=True, timeout=PROBE_SECONDS)
+                else:
+                    self._readable, self._is_known = self._look_up(PROBE_SECONDS), True
             self._lacks_quorum = False
         except UnavailableError:
             self._lacks_quorum = True
@@ -113,10 +117,13 @@ class Access:
         """Returns whether all keys with a prefix are readable."""
         return self.spans(prefix) == [Span(*prefix_range(prefix))]
 
-    def _look_up(self) -> list[Span]:
+    def _look_up(self, timeout: float | None = None) -> list[Span]:
         try:
-            self._client.range(*EVERYTHING, count_only=True)
+            # A store checks the permission before the revision. So etcd need not visit every key.
+            self._client.range(*EVERYTHING, revision=_FAR_FUTURE, timeout=timeout)
         except RequestError as error:
+            if error.code == Code.FUTURE_REV:
+                return [EVERYTHING]
             if error.code != Code.PERMISSION_DENIED:
                 raise
             if self._user:      # without a name, each folder just has to be tried

@@ -3,7 +3,7 @@
 Invariants:
   1. A page of a folder costs about one read per entry, however many keys the entries hold.
   2. A write names the revision that the user saw, and changes nothing if that is out of date.
-  3. Reading needs no quorum. Without one, the response says `stale`.
+  3. Reading needs no quorum. Without one, a folder or a key is marked `stale`.
 """
 
 from __future__ import annotations
@@ -75,7 +75,8 @@ class Keys:
         The page continues at `next`, so it cancels a scan by asking no further. `remaining` is the
         number of keys from `start` on, and `scanned` of them were looked at.
         """
-        stale, spans = self._access.is_stale(), self._access.spans(prefix, start)
+        self._access.is_stale()     # this brings the member up to date, if there is a quorum
+        spans = self._access.spans(prefix, start)
         remaining, revision = self._count(spans)
         reader = StoreReader(self._client, revision, keys_only=not values, serializable=True)
         matches: list[Json] = []
@@ -89,8 +90,7 @@ class Keys:
             size += len(stored.value)
             if has_text(stored.key) or has_text(stored.value):
                 matches.append(_describe(stored) | (_preview(stored.value) if values else {}))
-        return {"matches": matches, "scanned": scanned, "remaining": remaining, "next": next_name,
-                "stale": stale}
+        return {"matches": matches, "scanned": scanned, "remaining": remaining, "next": next_name}
 
     def check(self, path: Key, value: bytes, format: Literal["json", "yaml"] | None) -> Json:
         """Returns how a typed key is spelled, and the faults of a value that has a format."""
