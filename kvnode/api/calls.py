@@ -62,6 +62,10 @@ class Reply:
         """Return the address of the client's connection."""
         return self.call.peer
 
+    def author(self) -> bytes:
+        """Return the client's certificate name or address (base/authors), while it is connected."""
+        return self.call.author
+
     def _disconnected(self) -> None:
         self.open = False
         self.on_disconnect()

@@ -17,6 +17,7 @@ from kvnode.api.grpc_health import Health
 from kvnode.api.http.site import Caller
 from kvnode.api.node import Done, Node
 from kvnode.api.service import RPCS
+from kvnode.base.authors import author_of
 from kvnode.base.codes import REQUESTS, Code, Kind
 from kvnode.base.sources import Peer
 
@@ -89,6 +90,9 @@ class NativeReply(Reply):
 
     def peer(self) -> Peer:
         return self._peer()
+
+    def author(self) -> bytes:
+        return author_of(self._peer())
 
     def end(self, response: bytes, code: int = Code.OK) -> None:
         if self.open:

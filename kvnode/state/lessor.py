@@ -35,6 +35,7 @@ from kvnode._core.codec.envelope import build_batch
 from kvnode._core.codec.messages import encode_checkpoints, encode_lease
 from kvnode._core.lease.lease_clock import LeaseClock
 from kvnode._core.storage.store_txn import ReadTxn
+from kvnode.base.authors import EXPIRY
 from kvnode.base.codes import Kind
 from kvnode.state.debt import Debt
 
@@ -201,7 +202,8 @@ class Lessor:
         if ended := self._take_due(time):
             self.expired += len(ended)
             requests = [(int(Kind.LEASE_REVOKE), encode_lease(lease)) for lease in ended]
-            out.append(Work(build_batch([{"requests": requests}]), ended, True))
+            batch = build_batch([{"requests": requests, "author": EXPIRY}])
+            out.append(Work(batch, ended, True))
         points = self.clock.checkpoints(time, CHECKPOINTS_MAX)
         if points:
             out.append(self._points(points))

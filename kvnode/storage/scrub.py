@@ -31,6 +31,7 @@ from kvnode._core.storage.store_txn import (
     TREE_LEASES,
     TREE_META,
     TREE_REVS,
+    TREE_STAMPS,
     ReadTxn,
     StoreError,
 )
@@ -77,6 +78,7 @@ class Totals:
     history: int = 0
     leases: int = 0
     attached: int = 0
+    stamps: int = 0
     leased_keys: int = 0
 
 
@@ -84,7 +86,8 @@ def _slices(
     store: Store, check: Callable[[bytes, int], Slice], at: bytes | None, limit: int
 ) -> Iterator[Slice]:
     with ReadTxn(store) as txn:
-        left = 2 * (txn.entries(TREE_REVS) + txn.entries(TREE_LEASES))      # no tree has more
+        # No tree has more than half of this.
+        left = 2 * sum(map(txn.entries, (TREE_REVS, TREE_LEASES, TREE_STAMPS)))
     while at is not None and left >= 0:
         part = check(at, limit)
         yield part
@@ -114,7 +117,7 @@ def scan(store: Store, totals: Totals) -> Iterator[tuple[list[Finding], int]]:
         yield _findings(part), part.records * COUNTED_BYTES
     for part in _slices(store, checker.changes, b"", SLICE_RANGE_BYTES):
         yield _findings(part), part.size
-    for name in ("history", "leases", "attached"):
+    for name in ("history", "leases", "attached", "stamps"):
         for part in _slices(store, getattr(checker, name), b"", SLICE_KEYS):
             setattr(totals, name, getattr(totals, name) + part.records)
             yield _findings(part), part.records * ENTRY_BYTES

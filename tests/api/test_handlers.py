@@ -89,6 +89,9 @@ class FakeNode:
         self.proposed.append((kind, body))
         done(*self.outcome)
 
+    def read(self, body: bytes, done: Done) -> None:
+        done(self.ready, b"")
+
     def barrier(self, done) -> None:
         self.barriers += 1
         done(self.ready)

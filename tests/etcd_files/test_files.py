@@ -67,6 +67,7 @@ def test_random_states_survive_export_and_import(tmp_path: Path, seed: int) -> N
     found, expected = contents(stores[1]), contents(stores[0])
     for state in (found, expected):
         state["meta"].pop(b"hash")       # type: ignore[attr-defined]
+        state["meta"].pop(b"timeline")       # type: ignore[attr-defined]
         state["meta"].pop(b"stored", None)       # type: ignore[attr-defined]
         state["meta"].setdefault(b"alarms", b"")     # type: ignore[attr-defined]
     assert found == expected
@@ -102,10 +103,10 @@ def test_an_export_releases_the_pages_it_has_read(tmp_path: Path) -> None:
     with store.begin_read() as txn:
         exporter = Exporter(txn, small_buckets(txn, []), lambda: released.append(txn))
         exporter.plan()
-        assert len(released) == 4       # 10 MB, every 2 MiB
+        assert len(released) == 9       # 10 MB, for the keys and for the stamps, every 2 MiB
         while exporter.read(100_000):
             pass
-        assert len(released) == 9
+        assert len(released) == 19
     store.close()
 
 

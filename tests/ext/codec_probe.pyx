@@ -61,7 +61,8 @@ cdef dict range_view(const RangeReq *r):
             "count_only": bool(r.count_only), "min_mod_revision": r.min_mod_revision,
             "max_mod_revision": r.max_mod_revision,
             "min_create_revision": r.min_create_revision,
-            "max_create_revision": r.max_create_revision}
+            "max_create_revision": r.max_create_revision, "stamps": bool(r.stamps),
+            "time_ms": r.time_ms}
 
 
 cdef dict delete_view(const DeleteReq *r):
@@ -199,7 +200,7 @@ def decode_watch(bytes body not None):
         "start_revision": q.start_revision, "progress_notify": q.progress_notify,
         "noput": bool(q.filters & watch_messages.FILTER_NOPUT),
         "nodelete": bool(q.filters & watch_messages.FILTER_NODELETE),
-        "prev_kv": q.prev_kv, "watch_id": q.watch_id, "fragment": q.fragment,
+        "prev_kv": q.prev_kv, "watch_id": q.watch_id, "fragment": q.fragment, "stamps": q.stamps,
     }
 
 
@@ -265,6 +266,7 @@ cdef int put_answer(kv_buf *b, int kind, dict a, bint late_header) except -1:
     cdef kv_buf prevs = empty_buf()
     cdef size_t at = b.n
     cdef size_t mark
+    cdef RangeReq plain
     if kind == OP_PUT:
         put_put_response(b, now, optional_slice(a.get("prev_kv")))
     elif kind == OP_DELETE_RANGE:
@@ -279,7 +281,8 @@ cdef int put_answer(kv_buf *b, int kind, dict a, bint late_header) except -1:
                 range_add_keys_only(b, slice_of(kv))
             else:
                 range_add(b, slice_of(kv))
-        range_finish(b, a.get("more", False), a.get("count", 0))
+        plain.time_ms = 0
+        range_finish(b, &plain, a.get("more", False), a.get("count", 0))
     elif kind == OP_TXN:
         txn_begin(b, now, a.get("succeeded", False))
         for op_kind, answer in a.get("responses", ()):
@@ -367,15 +370,19 @@ def parse_batch(bytes data not None):
     kv_rd_init(&r, <const char *>data, len(data))
     is_item(env.env_read_head(&r, &left), "batch")
     while is_item(env.env_next_group(&r, &left, &g), "group"):
-        requests = []
+        requests, authors = [], []
         env.env_requests(&g, &items, &items_left)
         while is_item(env.env_next_request(&items, &items_left, &q), "request"):
             requests.append((q.kind, bytes_of(q.body)))
-        out.append({"flags": g.flags, "user": g.user, "session": g.session,
-                    "sequence": g.sequence, "lowest": g.lowest, "member": g.member,
-                    "incarnation": g.incarnation, "slot": g.slot,
-                    "stored_max": g.stored_max,
-                    "requests": requests})
+            authors.append(bytes_of(q.author))
+        group = {"flags": g.flags, "user": g.user, "session": g.session, "sequence": g.sequence,
+                 "lowest": g.lowest, "member": g.member, "incarnation": g.incarnation,
+                 "slot": g.slot, "stored_max": g.stored_max, "requests": requests}
+        if g.time_ms:
+            group["time_ms"] = g.time_ms
+        if any(authors):       # build_batch can't give the requests of a group different ones
+            group["author"] = authors[0] if len(set(authors)) == 1 else authors
+        out.append(group)
     return out
 
 

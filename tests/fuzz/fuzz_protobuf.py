@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import sys
 from typing import Any
+from unittest.mock import ANY
 
 from google.protobuf.message import DecodeError, Message
 
@@ -33,6 +34,7 @@ MESSAGES: dict[Kind, type[Message]] = {
     Kind.LEASE_CHECKPOINT: pb.LeaseCheckpointRequest,
 }
 KINDS = list(MESSAGES)
+STAMP_TAG = b"\xc2\x3e"
 
 
 def fields_of(message: Message) -> dict[str, Any]:
@@ -75,15 +77,15 @@ def compare(kind: Kind, body: bytes) -> Code:
 
 
 def compare_keyvalue(raw: bytes) -> Code:
-    """Like compare, but for a stored KeyValue."""
+    """Like compare, but for a stored KeyValue, whose decoder skips a stamp."""
     code, fields = codec_probe.decode_keyvalue(raw)
     try:
         message = kv_pb2.KeyValue.FromString(raw)
     except DecodeError:
-        assert code != Code.OK, raw
+        assert code != Code.OK or STAMP_TAG in raw, raw
         return Code(code)
     if code == Code.OK:
-        assert fields == fields_of(message), raw
+        assert fields | {"stamp": ANY} == fields_of(message), raw
     return Code(code)
 
 

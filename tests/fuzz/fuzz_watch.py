@@ -30,7 +30,7 @@ def expected(data: bytes) -> tuple[int, dict[str, bytes | int | bool]] | None:
             "key": c.key, "range_end": c.range_end, "start_revision": c.start_revision,
             "progress_notify": c.progress_notify, "noput": 0 in c.filters,
             "nodelete": 1 in c.filters, "prev_kv": c.prev_kv, "watch_id": c.watch_id,
-            "fragment": c.fragment,
+            "fragment": c.fragment, "stamps": c.stamps,
         }
     return kind, {"watch_id": request.cancel_request.watch_id} if kind == 2 else {}
 

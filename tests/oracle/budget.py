@@ -70,10 +70,11 @@ def delete_cost(req: Delete, visits: list[Visit]) -> int:
 def range_cost(req: Range, visits: list[Visit]) -> int:
     read = [visit for visit in visits if visit.kv]
     in_key_order = req.target == 0 and req.order != 2 and not req.filters()
-    if req.count_only or (in_key_order and req.keys_only):
+    if req.count_only or (in_key_order and req.keys_only and not req.stamps):
         read = []
     elif in_key_order and req.limit > 0:
         read = read[: req.limit]
     history = 1024 * sum(0 < req.revision < visit.changed for visit in visits)
+    stamps = 64 * len(read) * req.stamps
     passes = 32 if req.target == 4 else 1
-    return scan_cost(req.end, visits) + history + passes * records_cost(read)
+    return scan_cost(req.end, visits) + history + passes * records_cost(read) + stamps

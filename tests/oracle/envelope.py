@@ -43,13 +43,15 @@ def need(condition: bool, what: str) -> None:
 def build_batch(groups: list[dict[str, Any]]) -> bytes:
     out = HEAD.pack(1, 0, 0, len(groups))
     for g in groups:
-        body = b"".join(REQUEST.pack(kind, 0, 0, len(b)) + b for kind, b in g["requests"])
+        author = g.get("author", b"")
+        body = b"".join(
+            REQUEST.pack(kind, 0, len(author), len(b)) + author + b for kind, b in g["requests"])
         user, session, sequence, lowest, member, incarnation, slot, stored_max = (
             g.get(name, 0) for name in FIELDS
         )
         out += GROUP.pack(
             1, g.get("flags", 0), 0, len(g["requests"]), len(body), user, session, sequence,
-            lowest, member, incarnation, slot, 0, 0, stored_max,
+            lowest, member, incarnation, slot, 0, g.get("time_ms", 0), stored_max,
         ) + body  # fmt: skip
     return out
 
@@ -62,18 +64,24 @@ def parse_batch(data: bytes) -> list[dict[str, Any]]:
     for _ in range(count):
         (
             version, flags, zero1, requests, size, user, session, sequence, lowest, member,
-            incarnation, slot, zero2, zero3, stored_max,
+            incarnation, slot, zero2, time_ms, stored_max,
         ) = r.unpack(GROUP)  # fmt: skip
-        need(version == 1 and flags & ~1 == 0 and zero1 == zero2 == zero3 == 0, "group")
+        need(version == 1 and flags & ~1 == 0 and zero1 == zero2 == 0, "group")
         values = (user, session, sequence, lowest, member, incarnation, slot, stored_max)
         group: dict[str, Any] = {"flags": flags, **dict(zip(FIELDS, values, strict=True))}
         body = Reader(r.take(size))
         group["requests"] = []
+        authors = []
         for _ in range(requests):
-            kind, request_flags, zero, length = body.unpack(REQUEST)
-            need(request_flags == 0 and zero == 0, "request")
+            kind, request_flags, author_bytes, length = body.unpack(REQUEST)
+            need(request_flags == 0, "request")
+            authors.append(body.take(author_bytes))
             group["requests"].append((kind, body.take(length)))
         body.end()
+        if time_ms:
+            group["time_ms"] = time_ms
+        if any(authors):
+            group["author"] = authors[0] if len(set(authors)) == 1 else authors
         out.append(group)
     r.end()
     return out

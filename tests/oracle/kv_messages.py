@@ -39,6 +39,8 @@ SCHEMA: dict[str, dict[int, tuple[str, Any, bool]]] = {
         11: ("max_mod_revision", "int", False),
         12: ("min_create_revision", "int", False),
         13: ("max_create_revision", "int", False),
+        1000: ("stamps", "bool", False),
+        1001: ("time_ms", "int", False),
     },
     "DeleteRange": {
         1: ("key", "bytes", False),

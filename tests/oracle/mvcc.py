@@ -43,6 +43,7 @@ from tests.oracle.requests import (
     sub,
     varint,
 )
+from tests.oracle.stamps import Stamps
 
 ALARMS_MAX = 256
 OUTCOME_BYTES_MAX = 4096
@@ -52,6 +53,7 @@ HASH_MULTIPLIER = 0x9E3779B97F4A7C15
 EVENT_COMPACT, EVENT_OPEN, EVENT_CLOSE, EVENT_EVICT = 1, 2, 3, 4
 EVENT_ALARM_SET, EVENT_ALARM_CLEAR, EVENT_MALFORMED, EVENT_REPEATED, EVENT_OUTCOME = 5, 6, 7, 8, 9
 EVENT_LEASE_GRANT, EVENT_LEASE_REVOKE, EVENT_LEASE_CHECKPOINT, EVENT_AUTH = 10, 11, 12, 13
+EVENT_STAMP = 14
 LEASE_TTL_MAX = 9_000_000_000
 
 
@@ -183,6 +185,7 @@ class Mvcc:
     of_one: set[tuple[int, int]] = field(default_factory=set)  # alarms limited to one member
     leases: dict[int, Lease] = field(default_factory=dict)
     budget: Budget = field(default_factory=Budget)
+    stamps: Stamps = field(default_factory=Stamps)
 
     # --- state hash
 
@@ -249,12 +252,17 @@ class Mvcc:
         for kv in kvs:
             if req.keys_only:
                 kv = KeyValue(kv.key, kv.create, kv.mod, kv.version, b"", kv.lease)
-            out += sub(2, kv.encode())
+            stamp = self.stamps.by_revision[kv.mod].field() if req.stamps else b""
+            out += sub(2, kv.encode() + stamp)
         return out + num(3, more) + num(4, count)
 
     # --- writing; `writer` is the revision being written
 
     def write(self, writer: Writer, key: bytes, kv: KeyValue | None) -> None:
+        if writer.sub == 0:
+            stamp, author = self.stamps.add(writer.main)
+            if any(stamp):
+                self.fold_event(EVENT_STAMP, stamp.time_ms, author, 0, stamp.message)
         self.keys.setdefault(key, []).append(Version(writer.main, writer.sub, kv))
         self.log.append((writer.main, writer.sub, key))
         shown = kv if kv is not None else KeyValue(key)

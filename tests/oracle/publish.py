@@ -42,7 +42,8 @@ def publish(mvcc: Mvcc, req: Publish) -> tuple[bytes, bytes]:
     mvcc.check_alarms(writes=bool(req.puts))
     if req.revision and conflicts(mvcc, req):
         raise Refused(Code.CONFLICT)
-    mvcc.charge_space(sum(map(mvcc.admit_put, req.puts)))
+    mvcc.charge_space(sum(map(mvcc.admit_put, req.puts), len(req.message) if req.puts else 0))
+    mvcc.stamps.asked = mvcc.stamps.asked._replace(message=req.message)
     before, writer = mvcc.revision, Writer(mvcc.revision + 1)
     for put in req.puts:
         mvcc.do_put(writer, put)

@@ -8,7 +8,7 @@ from dataclasses import dataclass
 
 from kvnode._core.bytes.crc32c import crc32c
 
-TOMBSTONE = 1
+TOMBSTONE, MESSAGE = 1, 2
 
 
 def varint(n: int) -> bytes:
@@ -42,22 +42,24 @@ class Record:
     depth: int
     prev: tuple[int, int]
     kv: bytes
+    time_ms: int = 0
+    author: int = 0
 
 
 def split(kv: bytes) -> list[bytes]:
     """Cuts a message into the parts of its chunks. The sizes are part of the format."""
-    if len(kv) <= 1990:
+    if len(kv) <= 1978:
         return [kv]
     size = re.match(rb"\x0a([\x80-\xff]*.)", kv, re.DOTALL)
     key_end = size.end() + sum((byte & 0x7F) << 7 * i for i, byte in enumerate(size[1]))
     numbers = re.compile(rb"(?:[\x10\x18\x20\x2a][\x80-\xff]*.){0,4}", re.DOTALL)
-    least, head, parts = numbers.match(kv, key_end).end(), 24, []
+    least, head, parts = numbers.match(kv, key_end).end(), 36, []
     while kv:
         rest = min(len(kv), (16 + head + len(kv)) % 4096)
         if head + len(kv) > 65520:
             take = 65520 - head
         else:
-            take = min(rest, 654 - head) if 0 < rest <= 2580 else len(kv)
+            take = min(rest, 654 - head) if 0 < rest <= 2568 else len(kv)
         parts.append(kv[: max(take, least)])
         kv, least, head = kv[len(parts[-1]) :], 0, 4
     return parts
@@ -66,7 +68,8 @@ def split(kv: bytes) -> list[bytes]:
 def encode(r: Record) -> tuple[list[tuple[bytes, bytes]], int]:
     """Returns the record's entries in TREE_REVS and the CRC over all of them."""
     parts = split(r.kv)
-    head = struct.pack("<BBBBQII", 1, r.flags, r.depth, 0, *r.prev, len(r.kv))
+    head = struct.pack(
+        "<BBBBQIIQI", 1, r.flags, r.depth, 0, *r.prev, len(r.kv), r.time_ms, r.author)
     crc = crc32c(head + parts[0])
     out = [(struct.pack(">QII", r.main, r.sub, 0), struct.pack("<I", crc) + head + parts[0])]
     for number, part in enumerate(parts[1:], 1):
@@ -80,9 +83,9 @@ def decode(entries: list[tuple[bytes, bytes]]) -> Record:
     """Reverses `encode`. Raises ValueError for anything that `encode` would not produce."""
     (key, value), *rest = entries
     main, sub, _ = struct.unpack(">QII", key)
-    flags, depth, prev_main, prev_sub = struct.unpack_from("<5xBBxQI", value)
-    kv = value[24:] + b"".join(v[4:] for _, v in rest)
-    record = Record(main, sub, flags, depth, (prev_main, prev_sub), kv)
+    flags, depth, prev_main, prev_sub, *stamp = struct.unpack_from("<5xBBxQI4xQI", value)
+    kv = value[36:] + b"".join(v[4:] for _, v in rest)
+    record = Record(main, sub, flags, depth, (prev_main, prev_sub), kv, *stamp)
     if encode(record)[0] != entries:
         raise ValueError("not a record")
     return record

@@ -79,6 +79,7 @@ class Range:
     max_mod: int = 0
     min_create: int = 0
     max_create: int = 0
+    stamps: bool = False
     kind = Kind.RANGE
 
     def filters(self) -> bool:
@@ -98,6 +99,7 @@ class Range:
             + num(11, self.max_mod)
             + num(12, self.min_create)
             + num(13, self.max_create)
+            + num(1000, self.stamps)
         )
 
 
@@ -201,6 +203,7 @@ class Publish:
     revision: int = 0
     guards: tuple[Guard, ...] = ()
     excluded: tuple[bytes, ...] = ()    # with * between the parts
+    message: bytes = b""
     kind = Kind.PUBLISH
 
     def encode(self) -> bytes:
@@ -210,6 +213,7 @@ class Publish:
             num(3, self.revision),
             *(sub(4, guard.encode()) for guard in self.guards),
             *(sub(5, b"".join(sub(1, part) for part in p.split(b"*"))) for p in self.excluded),
+            raw(6, self.message),
         ])
 
 
@@ -328,10 +332,13 @@ class Group:
     slot: int = 0
     stored_max: int = 0
     flags: int = field(default=0)
+    time_ms: int = 0
+    author: bytes = b""     # of all its requests
 
     def encode(self) -> bytes:
         body = b"".join(
-            struct.pack("<BBHI", r.kind, 0, 0, len(r.encode())) + r.encode() for r in self.requests
+            struct.pack("<BBHI", r.kind, 0, len(self.author), len(r.encode()))
+            + self.author + r.encode() for r in self.requests
         )
         head = struct.pack(
             "<BBHIIIQQQQQIIQQ",
@@ -348,7 +355,7 @@ class Group:
             self.incarnation,
             self.slot,
             0,
-            0,
+            self.time_ms,
             self.stored_max,
         )
         return head + body

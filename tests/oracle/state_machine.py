@@ -51,6 +51,7 @@ from tests.oracle.requests import (
     sub,
     varint,
 )
+from tests.oracle.stamps import USER, Stamp
 from tests.oracle.users import Users
 
 GATEWAYS = -1       # the owner of all gateways' sessions
@@ -220,6 +221,7 @@ class StateMachine:
         refusal = Code.OK if own else self.users.may(group.user, request)
         if refusal:
             raise Refused(refusal)
+        mvcc.stamps.asked = self.stamp_of(group)
         if isinstance(request, Put):
             return mvcc.put(request)
         if isinstance(request, Delete):
@@ -258,6 +260,12 @@ class StateMachine:
             known = request.kind in [k.value for k in Kind] and request.kind < Kind.STATUS
             raise Refused(Code.MALFORMED if known else Code.UNKNOWN_KIND)
         return sub(1, mvcc.head(mvcc.revision)), mvcc.outcome(request.kind, False)
+
+    def stamp_of(self, group: Group) -> Stamp:
+        for name, user in self.users.users.items():
+            if self.users.enabled and user.number == group.user:
+                return Stamp(group.time_ms, name.encode(), USER)
+        return Stamp(group.time_ms, group.author[1:], sum(group.author[:1]))
 
     def change_users(self, request: UserChange) -> None:
         code = self.users.change(request.kind, request.body)

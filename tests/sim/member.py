@@ -134,6 +134,11 @@ class Outside:
         self.random = MemberRandom(f"{member.sim.world.seed}/{member.id}/{member.starts}")
         self.random.member = member
 
+    def wall_us(self) -> int:
+        """A change of leader sets this clock back by a little or by much, or forward."""
+        skew_ms = (0, 20_000, -90_000)[self.member.id % 3]
+        return (1_800_000_000_000 + skew_ms) * 1000 + int(self.member.sim.world.now)
+
     def space(self) -> Space:
         return Space(self.member)
 

@@ -20,10 +20,8 @@ from kvnode._core.storage.store_txn import (
 )
 from tests.oracle import counts, key_index
 from tests.oracle.mvcc import Mvcc, Version
-from tests.oracle.records import Record, decode
+from tests.oracle.records import MESSAGE, TOMBSTONE, Record, decode
 from tests.oracle.requests import MASK64, KeyValue
-
-TOMBSTONE = 1
 
 
 def read_records(store: Store) -> dict[tuple[int, int], Record]:
@@ -61,7 +59,9 @@ def check_state(store: Store, model: Mvcc, *, freed: bool = False) -> None:
         key, version = everything[place]
         wanted = version.kv or KeyValue(key, mod=version.main)
         assert record.kv == wanted.encode()
-        assert record.flags == (TOMBSTONE if version.kv is None else 0)
+        stamp = model.stamps.by_revision[version.main]
+        assert record.flags == TOMBSTONE * (version.kv is None) | MESSAGE * bool(stamp.message)
+        assert (record.time_ms, record.author >> 24) == (stamp.time_ms, stamp.kind)
     check_index(store, records)
     check_leases(store, model)
     check_counts(store, model, {record_key(record.kv) for record in records.values()})
@@ -74,6 +74,7 @@ def check_state(store: Store, model: Mvcc, *, freed: bool = False) -> None:
         checker.history(b"", 1 << 40),
         checker.leases(b"", 1 << 40),
         checker.attached(b"", 1 << 40),
+        checker.stamps(b"", 1 << 40),
     ):
         assert slice_.findings == [] and slice_.after is None
 
@@ -85,7 +86,8 @@ def check_index(store: Store, records: dict[tuple[int, int], Record]) -> None:
             record = records[stored.entry.main, stored.entry.sub]
             key = record_key(record.kv)
             assert stored.fits(key)
-            assert (stored.entry.deleted, stored.entry.depth) == (record.flags, record.depth)
+            assert (stored.entry.deleted, stored.entry.depth) == (
+                record.flags & TOMBSTONE, record.depth)
             entries[key] = (record.main, record.sub)
         marks = [struct.unpack(">QQI", key)[1:] for key, _ in txn.items(TREE_HIST)]
     latest: dict[bytes, tuple[int, int]] = {}

@@ -94,7 +94,7 @@ class FakeSite:
 
     def open_local(
         self, path: str, on_message: Any, on_end: Any, metadata: dict[str, str] | None = None,
-        user: int = 0, peer: object = None,
+        user: int = 0, peer: object = None, author: bytes = b"",
     ) -> FakeCall:
         call = FakeCall(self, path, on_message, on_end)
         self.calls.append(call)

@@ -12,6 +12,7 @@ import random
 import struct
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
+from typing import Any
 
 from kvnode._core.state.machine import Machine
 from kvnode._core.storage.store import Store
@@ -21,6 +22,7 @@ from kvnode._core.storage.store_txn import (
     TREE_META,
     TREE_REVS,
     TREE_SESSIONS,
+    TREE_STAMPS,
 )
 from kvnode.base.codes import Kind
 from kvnode.base.limits import REQUEST_WORK_MAX
@@ -36,6 +38,7 @@ from tests.oracle.requests import (
     LeaseGrant,
     LeaseRevoke,
     Poison,
+    Publish,
     Put,
     PutBatch,
     Range,
@@ -148,10 +151,18 @@ def explain(entries: list[Entry], expected: dict[int, list], answers: dict[int, 
                 return
 
 
+def _record_content(key: bytes, value: bytes, texts: dict[bytes, bytes]) -> tuple[bytes, ...]:
+    """Replaces the author's number, which a restore changes, by its kind and name."""
+    if any(key[12:]):
+        return (value[4:],)
+    name = texts.get(b"a" + value[32:36][::-1], b"")[4:]
+    return value[24:32], value[35:36], name, value[36:]
+
+
 def contents(store: Store) -> dict[str, object]:
     """Returns the parts of a store that are determined by the log alone."""
     with store.begin_read() as txn:
-        meta = dict(txn.items(TREE_META))
+        meta, texts = dict(txn.items(TREE_META)), dict(txn.items(TREE_STAMPS))
         meta["compact"] = meta.pop(b"compact", b"")[:8]
         # The depth, and how much of a long key is stored, may vary by member.
         keys = [(stored.start[:510], stored.entry._replace(depth=0))
@@ -159,7 +170,9 @@ def contents(store: Store) -> dict[str, object]:
         return {
             "meta": meta,
             "keys": keys,
-            "records": [(key, value[24:]) for key, value in txn.items(TREE_REVS)],
+            "records": [(key, _record_content(key, value, texts))
+                        for key, value in txn.items(TREE_REVS)],
+            "messages": {key: value for key, value in texts.items() if key[:1] in b"mr"},
             "sessions": dict(txn.items(TREE_SESSIONS)),
             "leases": dict(txn.items(TREE_LEASES)),
             "attached": dict(txn.items(TREE_LEASE_KEYS)),
@@ -190,6 +203,7 @@ KEYS = [
 ]
 ENDS = [b"", b"", b"\0", b"b", b"c", b"p0", b"\xff", b"\xff\xff\xff", b"a\0", LONG + b"2", b"\0\0"]
 LEASES = [1, 2, 2, 3, 3, 77, -5, (1 << 63) - 1, 0]
+AUTHORS = [b"", b"\4", b"\3::1", b"\2::1", b"\x0310.0.0.1", b"\2" + b"n" * 500]
 VALUES = [b"", b"0", b"1", b"2", b"v" * 40]
 
 
@@ -198,6 +212,8 @@ class LogMaker:
 
     def __init__(self, seed: int, *, big: bool = True) -> None:
         self.random = random.Random(seed)
+        self.stamping = random.Random(seed)     # draws all that concerns stamps
+        self.clock_ms = 1 << 40
         self.revision = 1
         self.compacted = 0
         self.big = big
@@ -266,6 +282,7 @@ class LogMaker:
             count_only=self.flip(0.1),
             min_mod=self.flip(0.1) * self.random.randint(0, self.revision),
             max_create=self.flip(0.1) * self.random.randint(0, self.revision),
+            stamps=self.stamping.random() < 0.5,
         )
 
     def compare(self) -> Compare:
@@ -304,10 +321,13 @@ class LogMaker:
             tuple(self.operation(depth) for _ in some(3)),
         )
 
-    def batch(self) -> PutBatch:
+    def batch(self) -> PutBatch | Publish:
         kind = self.random.choice([Kind.PUT_BATCH, Kind.PUBLISH, Kind.TXN_BATCH])
         make = self.txn if kind == Kind.TXN_BATCH else self.put
-        return PutBatch(tuple(make() for _ in range(self.random.randint(0, 5))), kind)
+        items: Any = tuple(make() for _ in range(self.random.randint(0, 5)))
+        if kind == Kind.PUBLISH:
+            return Publish(items, message=self.stamping.choice([b"", b"why", b"m" * 1024]))
+        return PutBatch(items, kind)
 
     def poison(self) -> Poison:
         kinds = [k for k in Kind if k < Kind.STATUS] + [0, 33, 200]
@@ -349,11 +369,14 @@ class LogMaker:
         if self.sent and self.flip(0.2):
             again = self.random.choice(self.sent[-8:])
             return again if self.flip(0.9) else replace(again, requests=[self.put()])
+        self.clock_ms += self.stamping.choice([0, 1, 5000, 40_000, 200_000, -60_000, -60_001])
         group = Group(
             [self.request() for _ in range(self.random.choice([1, 1, 1, 2, 4, 0]))],
             member=self.random.choice([1, 1, 1, 2]),
             incarnation=self.random.choice([1, 5]),
             slot=self.slot,
+            time_ms=self.clock_ms,
+            author=self.stamping.choice(AUTHORS),
         )
         self.slot += 1
         if self.flip(0.6):

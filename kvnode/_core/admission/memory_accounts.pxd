@@ -46,6 +46,7 @@ cdef cppclass Account:
     uint32_t longs               # long reads in progress
     bint starved                 # one of its streams was limited because of its other streams
     linked_list[Waiting] waiting
+    vector[uint8_t] author       # of its writes (base/authors)
 
 
 cdef class MemoryAccounts:

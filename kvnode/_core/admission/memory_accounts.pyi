@@ -24,6 +24,7 @@ class Holder:
     evict: Final[Callable[[], object] | None]
     size: Final[int]
     over_limit: Final[bool]
+    author: bytes
     def __init__(
         self, accounts: MemoryAccounts, evict: Callable[[], object], fixed: int = 0
     ) -> None: ...

@@ -228,6 +228,17 @@ cdef class Holder:
         """Whether it may not take more memory."""
         return self.account != NULL and self.accounts.over_limit(self.account)
 
+    @property
+    def author(self) -> bytes:
+        """The author of its writes (base/authors). It is empty if unknown."""
+        return self.account.author.data()[:self.account.author.size()] if self.account else b""
+
+    @author.setter
+    def author(self, bytes author not None) -> None:
+        cdef const uint8_t *p = author
+        if self.account != NULL:
+            self.account.author.assign(p, p + len(author))
+
     cpdef void add(self, int64_t n) noexcept:
         """Charges n more bytes, or refunds them if n is negative."""
         if self.account != NULL:

@@ -43,12 +43,14 @@ cdef struct Group:
     uint64_t member
     uint64_t incarnation
     uint32_t slot
+    uint64_t time_ms
     uint64_t stored_max
     kv_slice body              # all requests: headers and bodies
 
 cdef struct Request:
     uint8_t kind
     uint8_t flags
+    kv_slice author
     kv_slice body
 
 cdef struct ResultGroup:
@@ -72,8 +74,9 @@ cdef void env_set_groups(kv_buf *b, size_t at, uint32_t groups) noexcept nogil
 # Writes a group header and returns its offset. g.count and g.body are ignored, because
 # env_add_request maintains the count and the length.
 cdef size_t env_open_group(kv_buf *b, const Group *g) noexcept nogil
-cdef void env_add_request(kv_buf *b, size_t group_at, uint8_t kind, uint8_t flags,
-                          const uint8_t *p, size_t n) noexcept nogil
+cdef void env_add_request(kv_buf *b, size_t group_at, const Request *q) noexcept nogil
+# Writes a request whose group has no header yet.
+cdef void env_put_request(kv_buf *b, const Request *q) noexcept nogil
 
 # To read a batch, call env_read_head, then env_next_group until ENV_END. *left counts the remaining
 # groups. Missing groups and trailing bytes are errors.

@@ -27,9 +27,10 @@ Group, 80 bytes and its requests:
     48 u64 incarnation   of the origin gateway
     56 u32 slot          the gateway's number of the group, echoed in its result
     60 u32 zero
-    64 u64 zero
+    64 u64 time_ms       the leader's clock, which `merge` sets; 0 = unknown
     72 u64 stored_max    the quota as a bound on logical bytes (state/quota); 0 = none
-    80 requests, each { u8 kind, u8 flags, u16 zero, u32 length } and the body, a client's bytes
+    80 requests, each { u8 kind, u8 flags, u16 author's length, u32 body's length }, the author
+       (base/authors) and the body, a client's bytes
 
 Results (applier to gateway), groups one after the other, 24 bytes and the results:
 
@@ -65,7 +66,7 @@ are validated by request_checks.check_request.
 from libc.stdint cimport uint16_t
 
 from kvnode._core.bytes.buf cimport kv_buf_free, kv_get_bytes, kv_put_bytes, kv_rd_init, kv_rd_left
-from kvnode._core.bytes.slices cimport empty_buf, take_bytes
+from kvnode._core.bytes.slices cimport empty_buf, slice_of, take_bytes
 from kvnode._core.shared.codes cimport CODE_MALFORMED, CODE_OK, CODE_UNKNOWN_FLAGS
 
 from kvnode.base.errors import DecodeError
@@ -73,7 +74,7 @@ from kvnode.base.errors import DecodeError
 # The header of a batch, a request or a result.
 cdef packed struct ShortHeader:
     uint8_t first, second      # (format, zero), (kind, flags) or (code, kind)
-    uint16_t zero
+    uint16_t author_bytes      # of a request, otherwise zero
     uint32_t size              # groups of a batch, otherwise bytes of the body
 
 cdef packed struct GroupHeader:
@@ -82,7 +83,7 @@ cdef packed struct GroupHeader:
     uint32_t count, size, user
     uint64_t session, sequence, lowest, member, incarnation
     uint32_t slot, zero60
-    uint64_t zero64, stored_max
+    uint64_t time_ms, stored_max
 
 cdef packed struct ResultsHeader:
     uint32_t slot, count
@@ -120,15 +121,20 @@ cdef size_t env_open_group(kv_buf *b, const Group *g) noexcept nogil:
     cdef GroupHeader h = GroupHeader(
         version=ENV_VERSION, flags=g.flags, zero2=0, count=0, size=0, user=g.user,
         session=g.session, sequence=g.sequence, lowest=g.lowest, member=g.member,
-        incarnation=g.incarnation, slot=g.slot, zero60=0, zero64=0, stored_max=g.stored_max)
+        incarnation=g.incarnation, slot=g.slot, zero60=0, time_ms=g.time_ms,
+        stored_max=g.stored_max)
     return append(b, &h, ENV_GROUP_BYTES)
 
 
-cdef void env_add_request(kv_buf *b, size_t group_at, uint8_t kind, uint8_t flags,
-                          const uint8_t *p, size_t n) noexcept nogil:
-    cdef ShortHeader h = ShortHeader(kind, flags, 0, n)
+cdef void env_put_request(kv_buf *b, const Request *q) noexcept nogil:
+    cdef ShortHeader h = ShortHeader(q.kind, q.flags, q.author.n, q.body.n)
     append(b, &h, ENV_REQUEST_BYTES)
-    append(b, p, n)
+    append(b, q.author.p, q.author.n)
+    append(b, q.body.p, q.body.n)
+
+
+cdef void env_add_request(kv_buf *b, size_t group_at, const Request *q) noexcept nogil:
+    env_put_request(b, q)
     if not b.err:
         group = <GroupHeader *>(b.p + group_at)
         group.count += 1
@@ -140,7 +146,7 @@ cdef void env_add_request(kv_buf *b, size_t group_at, uint8_t kind, uint8_t flag
 cdef int env_read_head(kv_rd *r, uint32_t *left) noexcept nogil:
     cdef const ShortHeader *h = <const ShortHeader *>kv_get_bytes(r, ENV_HEAD_BYTES)
     left[0] = 0
-    if h == NULL or h.first < ENV_FORMAT_FIRST or h.second or h.zero:
+    if h == NULL or h.first < ENV_FORMAT_FIRST or h.second or h.author_bytes:
         return ENV_BAD
     left[0] = h.size
     return ENV_ITEM
@@ -157,10 +163,10 @@ cdef int env_next_group(kv_rd *r, uint32_t *left, Group *g) noexcept nogil:
         return ENV_BAD_VERSION
     if h.flags & ~ENV_GROUP_FLAGS:
         return ENV_BAD_FLAGS
-    if h.zero2 or h.zero60 or h.zero64 or read_body(r, h.size, &body) != ENV_ITEM:
+    if h.zero2 or h.zero60 or read_body(r, h.size, &body) != ENV_ITEM:
         return ENV_BAD
     g[0] = Group(h.flags, h.count, h.user, h.session, h.sequence, h.lowest, h.member,
-                 h.incarnation, h.slot, h.stored_max, body)
+                 h.incarnation, h.slot, h.time_ms, h.stored_max, body)
     left[0] -= 1
     return ENV_ITEM
 
@@ -171,12 +177,12 @@ cdef void env_requests(const Group *g, kv_rd *r, uint32_t *left) noexcept nogil:
 
 
 cdef inline int next_item(kv_rd *r, uint32_t *left, uint8_t *first, uint8_t *second,
-                          kv_slice *body) noexcept nogil:
+                          kv_slice *author, kv_slice *body) noexcept nogil:
     """Reads a request or a result."""
     if left[0] == 0:
         return ENV_END if kv_rd_left(r) == 0 else ENV_BAD
     cdef const ShortHeader *h = <const ShortHeader *>kv_get_bytes(r, sizeof(ShortHeader))
-    if h == NULL or h.zero:
+    if h == NULL or read_body(r, h.author_bytes, author) != ENV_ITEM:
         return ENV_BAD
     first[0] = h.first
     second[0] = h.second
@@ -186,7 +192,7 @@ cdef inline int next_item(kv_rd *r, uint32_t *left, uint8_t *first, uint8_t *sec
 
 cdef int env_next_request(kv_rd *r, uint32_t *left, Request *q) noexcept nogil:
     q.flags = 0
-    cdef int status = next_item(r, left, &q.kind, &q.flags, &q.body)
+    cdef int status = next_item(r, left, &q.kind, &q.flags, &q.author, &q.body)
     return ENV_BAD_FLAGS if q.flags & ~ENV_REQUEST_FLAGS else status
 
 
@@ -264,21 +270,25 @@ cdef void res_results(const ResultGroup *g, kv_rd *r, uint32_t *left) noexcept n
 
 
 cdef int res_next(kv_rd *r, uint32_t *left, Result *q) noexcept nogil:
-    return next_item(r, left, &q.code, &q.kind, &q.body)
+    cdef kv_slice author = kv_slice(NULL, 0)
+    cdef int status = next_item(r, left, &q.code, &q.kind, &author, &q.body)
+    return ENV_BAD if author.n else status
 
 
 # --- Python interface ---------------------------------------------------------------------------
 
 def encode_group(requests, flags=0, user=0, session=0, sequence=0, lowest=0, member=0,
-                 incarnation=0, slot=0, stored_max=0):
-    """Encodes a group. `requests` is a sequence of (kind, body)."""
+                 incarnation=0, slot=0, stored_max=0, time_ms=0, bytes author not None=b""):
+    """Encodes a group. `requests` is a sequence of (kind, body), all by the same author."""
     cdef Group g = Group(flags, 0, user, session, sequence, lowest, member, incarnation, slot,
-                         stored_max, kv_slice(NULL, 0))
+                         time_ms, stored_max, kv_slice(NULL, 0))
+    cdef Request q
     cdef kv_buf b = empty_buf()
     try:
         env_open_group(&b, &g)
         for kind, body in requests:
-            env_add_request(&b, 0, kind, 0, <bytes?>body, len(body))
+            q = Request(kind, 0, slice_of(author), slice_of(<bytes?>body))
+            env_add_request(&b, 0, &q)
         return take_bytes(&b)
     finally:
         kv_buf_free(&b)
@@ -299,8 +309,18 @@ def is_batch(bytes data not None):
     return env_check_batch(data, len(data), &groups, &requests) == ENV_ITEM
 
 
-def merge(batches):
-    """Returns one batch with the groups of all `batches`, in order.
+cdef void set_times(kv_buf *batch, uint64_t time_ms) noexcept nogil:
+    """Sets the time of each group. The state machine refuses a batch with a malformed one."""
+    cdef kv_rd r = kv_rd(batch.p, batch.p + batch.n, 0)
+    cdef uint32_t left
+    cdef Group g
+    env_read_head(&r, &left)
+    while env_next_group(&r, &left, &g) == ENV_ITEM:
+        (<GroupHeader *>(g.body.p - ENV_GROUP_BYTES)).time_ms = time_ms
+
+
+def merge(batches, uint64_t time_ms=0):
+    """Returns one batch with the groups of all `batches`, in order. A leader passes its clock.
 
     Consensus turns proposals into an entry this way. Only the batch headers are checked here.
     Errors: DecodeError, TypeError.
@@ -310,7 +330,7 @@ def merge(batches):
     cdef uint32_t count
     cdef ShortHeader h = ShortHeader(ENV_FORMAT_FIRST, 0, 0, 0)
     cdef bytes batch
-    if len(batches) == 1:
+    if len(batches) == 1 and not time_ms:
         return batches[0]
     try:
         append(&b, &h, ENV_HEAD_BYTES)
@@ -323,6 +343,8 @@ def merge(batches):
             append(&b, r.p, kv_rd_left(&r))
         if not b.err:
             (<ShortHeader *>b.p)[0] = h
+            if time_ms:
+                set_times(&b, time_ms)
         return take_bytes(&b)
     finally:
         kv_buf_free(&b)

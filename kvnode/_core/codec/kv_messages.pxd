@@ -72,6 +72,8 @@ cdef struct RangeReq:
     int64_t max_mod_revision
     int64_t min_create_revision
     int64_t max_create_revision
+    bint stamps
+    int64_t time_ms
 
 cdef struct DeleteReq:
     kv_slice key
@@ -167,7 +169,9 @@ cdef void put_delete_response(kv_buf *b, const RespHeader *h, int64_t deleted,
 cdef void range_add(kv_buf *b, kv_slice raw_kv) noexcept nogil
 # Like range_add, without the value. Returns 0, or -1 without writing if raw_kv is malformed.
 cdef int range_add_keys_only(kv_buf *b, kv_slice raw_kv) noexcept nogil
-cdef void range_finish(kv_buf *b, bint more, int64_t count) noexcept nogil
+# If the request has a time, its `revision` must be the one found for it.
+cdef void range_finish(kv_buf *b, const RangeReq *r, bint more, int64_t count) noexcept nogil
+cdef size_t range_finish_size(const RangeReq *r, bint more, int64_t count) noexcept nogil
 
 # TxnResponse: txn_begin; per executed op: m = op_open(kind), the response of that kind
 # (OP_TXN: txn_begin again), op_close(m). An op of OP_NONE is opened and closed with nothing inside.

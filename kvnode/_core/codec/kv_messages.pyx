@@ -83,6 +83,8 @@ cdef int decode_range(const uint8_t *p, size_t n, RangeReq *out) noexcept nogil:
         read_int(&f, 11, &out.max_mod_revision)
         read_int(&f, 12, &out.min_create_revision)
         read_int(&f, 13, &out.max_create_revision)
+        read_bool(&f, 1000, &out.stamps)
+        read_int(&f, 1001, &out.time_ms)
     return decode_status(&f)
 
 
@@ -355,9 +357,17 @@ cdef int range_add_keys_only(kv_buf *b, kv_slice raw_kv) noexcept nogil:
     return 0
 
 
-cdef void range_finish(kv_buf *b, bint more, int64_t count) noexcept nogil:
+cdef void range_finish(kv_buf *b, const RangeReq *r, bint more, int64_t count) noexcept nogil:
     put_int_field(b, 0x18, 1 if more else 0)
     put_int_field(b, 0x20, <uint64_t>count)
+    if r.time_ms:
+        kv_put_varint(b, 1000 << 3)
+        kv_put_varint(b, r.revision)
+
+
+cdef size_t range_finish_size(const RangeReq *r, bint more, int64_t count) noexcept nogil:
+    return (int_field_size(more) + int_field_size(count)
+            + (2 + kv_varint_size(r.revision) if r.time_ms else 0))
 
 
 cdef void txn_begin(kv_buf *b, const RespHeader *h, bint succeeded) noexcept nogil:

@@ -26,6 +26,7 @@ cdef struct Items:
 
 cdef struct Publication:
     int64_t revision
+    kv_slice message
     Items puts
     Items deletes
     Items guards

@@ -14,6 +14,7 @@ from kvnode._core.bytes.protobuf_fields cimport (
     read_bytes, read_int,
 )
 from kvnode._core.codec.kv_messages cimport decode_put
+from kvnode._core.codec.stamp_messages cimport check_message
 from kvnode._core.shared.codes cimport CODE_OK, CODE_TOO_MANY_OPS
 
 cdef enum:
@@ -22,6 +23,7 @@ cdef enum:
     FIELD_REVISION = 3
     FIELD_GUARDS = 4
     FIELD_EXCLUDED = 5
+    FIELD_MESSAGE = 6
 
 
 cdef int decode_guard(kv_slice body, Guard *out) noexcept nogil:
@@ -56,6 +58,7 @@ cdef int decode_publication(kv_slice body, Publication *out) noexcept nogil:
     cdef Guard guard
     cdef int code = CODE_OK
     out.revision = out.excluded_n = 0
+    out.message = kv_slice(NULL, 0)
     out.puts = out.deletes = out.guards = Items(body, 0)
     while code == CODE_OK and next_field(&f):
         if delimited_number(&f) == FIELD_PUTS:
@@ -68,6 +71,9 @@ cdef int decode_publication(kv_slice body, Publication *out) noexcept nogil:
             code = decode_guard(f.data, &guard)
         elif delimited_number(&f) == FIELD_EXCLUDED:
             code = add_pattern(f.data, out)
+        elif delimited_number(&f) == FIELD_MESSAGE:
+            out.message = f.data
+            code = check_message(f.data)
         else:
             read_int(&f, FIELD_REVISION, &out.revision)
     return code or decode_status(&f)

@@ -59,6 +59,8 @@ cdef inline int check_op(const Op *op, int64_t max_ops) noexcept nogil:
     if op.kind == OP_PUT:
         return check_put(op.body.put_req)
     if op.kind == OP_RANGE:
+        if op.body.range_req.time_ms:
+            return CODE_TIME_NOT_ALLOWED
         return check_range(op.body.range_req)
     if op.kind == OP_DELETE_RANGE:
         return check_delete_range(op.body.delete_req)

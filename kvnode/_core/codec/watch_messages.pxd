@@ -26,6 +26,7 @@ cdef struct WatchReq:
     bint progress_notify
     bint prev_kv
     bint fragment
+    bint stamps
 
 # Returns CODE_OK or CODE_MALFORMED.
 cdef int decode_watch(const uint8_t *p, size_t n, WatchReq *out) noexcept nogil

@@ -4,7 +4,7 @@ Called by watch_calls (requests, control responses) and watch_hub (events).
 
     WatchRequest   oneof { create_request=1  cancel_request=2  progress_request=3 }
     create         key=1 range_end=2 start_revision=3 progress_notify=4 filters=5 prev_kv=6
-                   watch_id=7 fragment=8
+                   watch_id=7 fragment=8 stamps=1000
     cancel         watch_id=1
     WatchResponse  header=1 watch_id=2 created=3 canceled=4 compact_revision=5 cancel_reason=6
                    fragment=7 events=11
@@ -44,6 +44,7 @@ cdef void read_create_field(Fields *f, WatchReq *out) noexcept nogil:
     read_bool(f, 6, &out.prev_kv)
     read_int(f, 7, &out.watch_id)
     read_bool(f, 8, &out.fragment)
+    read_bool(f, 1000, &out.stamps)
     if f.tag == 5 << 3:
         add_filter(out, f.value)
     elif delimited_number(f) == 5:

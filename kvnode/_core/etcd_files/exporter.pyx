@@ -3,12 +3,15 @@
 Caller: server/gateway/snapshot_exports, in a separate thread. The input is a read transaction and
 the small buckets, which kvnode/etcd_files/buckets builds.
 
-Three buckets come from the store's trees:
+Four buckets come from the store's trees:
 
     key      u64 BE main, '_', u64 BE sub, 't' if it is a tombstone -> the KeyValue message, which
              for a tombstone only has the key
     lease    u64 BE lease -> lease_messages.Lease: id, granted seconds, remaining seconds
     kvnode   "s", u64 BE session -> the stored session. etcd ignores this bucket
+    kvnode_stamps   u64 BE revision -> the mvccpb.Stamp of all records from there to the next
+             entry. The last entry is empty, so revisions that etcd adds get no stamp. etcd ignores
+             this bucket too. A stamp inside a KeyValue would change etcd's HashKV
 
 The start of the file refers to its last page, so `plan` first visits all entries to count pages.
 It only reads the header of each record.
@@ -23,16 +26,18 @@ from libc.stdint cimport int64_t, uint8_t, uint32_t, uint64_t
 from libc.string cimport memcpy
 
 from kvnode._core.bytes.buf cimport (
-    kv_buf, kv_buf_free, kv_load_u32, kv_slice, kv_store_be64, kv_varint_size,
+    kv_buf, kv_buf_clear, kv_buf_free, kv_load_u32, kv_slice, kv_store_be64, kv_varint_size,
 )
 from kvnode._core.bytes.protobuf_fields cimport write_int_field
 from kvnode._core.bytes.slices cimport slice_of
+from kvnode._core.codec.stamp_messages cimport StampMessage, put_stamp
 from kvnode._core.etcd_files.bolt_writer cimport PAGE_BYTES, BoltWriter
 from kvnode._core.lease.leases cimport Lease, decode_lease_record
 from kvnode._core.mvcc.records cimport (
     REC_CORRUPT, REC_FAILED, REC_HEAD_BYTES, REC_NOMEM, REC_NONE, REC_OK, REC_TOMBSTONE, Record,
-    decode_record, decode_record_key, finish_record, key_of_kv,
+    Stamp, decode_record, decode_record_key, finish_record, key_of_kv, stamp_of_head,
 )
+from kvnode._core.mvcc.stamps cimport read_stamp
 from kvnode._core.storage.store cimport (
     ST_NOTFOUND, ST_OK, TREE_LEASES, TREE_REVS, TREE_SESSIONS,
 )
@@ -44,7 +49,8 @@ cdef enum:
     REVISION_BYTES = 17
     RELEASE_BYTES = 2 << 20    # bytes read between releases; reading one page may map 16
 
-TREES = {b"key": TREE_REVS, b"lease": TREE_LEASES, b"kvnode": TREE_SESSIONS}
+STAMPS = b"kvnode_stamps"
+TREES = {b"key": TREE_REVS, b"lease": TREE_LEASES, b"kvnode": TREE_SESSIONS, STAMPS: TREE_REVS}
 
 
 cdef class Exporter:
@@ -63,6 +69,8 @@ cdef class Exporter:
     cdef BoltWriter pages
     cdef kv_buf scratch        # holds a record that is stored in several chunks
     cdef uint64_t revision     # of the current record
+    cdef uint64_t stamped      # the last revision whose stamp was looked at
+    cdef Stamp stamp           # the last one that was written
     cdef bint stopped
 
     def __cinit__(self, ReadTxn txn not None, dict small not None, release):
@@ -98,7 +106,9 @@ cdef class Exporter:
             name, entries = self.pending[0]
             if entry := next(entries, None):
                 self.pages.add(slice_of(entry[0]), slice_of(entry[1]))
-            elif name not in TREES or not self.copy_some(TREES[name], enough):
+            elif name not in TREES or not self.copy_some(TREES[name], name == STAMPS, enough):
+                if name == STAMPS:
+                    self.change_stamp(self.revision + 1, Stamp(0, 0, False))
                 self.pages.end_bucket(name)
                 del self.pending[0]
                 if not self.pending:
@@ -108,6 +118,7 @@ cdef class Exporter:
     cdef start(self, BoltWriter pages):
         """Starts a pass over all buckets."""
         self.pages = pages
+        self.stamped = 0
         self.pending = [(name, iter(sorted(self.small.get(name, {}).items())))
                         for name in sorted([*TREES, *self.small])]
 
@@ -126,8 +137,8 @@ cdef class Exporter:
 
     # --- the store's trees ------------------------------------------------------------------------
 
-    cdef bint copy_some(self, int tree, size_t enough) except -1:
-        """Copies the next entries of a tree. Returns False once the tree is finished."""
+    cdef bint copy_some(self, int tree, bint stamps, size_t enough) except -1:
+        """Copies the next entries of a tree, or only their stamps. Returns False at its end."""
         cdef kv_slice key, value
         if self.unreleased >= RELEASE_BYTES:
             self.unreleased = 0
@@ -138,7 +149,9 @@ cdef class Exporter:
                     self.close_cursor()
                     return False
                 self.unreleased += key.n + value.n
-                if tree == TREE_REVS:
+                if stamps:
+                    self.add_stamp(key, value)
+                elif tree == TREE_REVS:
                     self.add_record(key, value)
                 elif tree == TREE_LEASES:
                     self.add_lease(key, value)
@@ -187,6 +200,29 @@ cdef class Exporter:
         kv_store_be64(name + 9, sub)
         name[17] = c"t"
         self.pages.add(kv_slice(&name[0], REVISION_BYTES + tombstone), message)
+
+    cdef int add_stamp(self, kv_slice key, kv_slice value) except -1 nogil:
+        """add_record has already checked the record."""
+        cdef uint32_t sub, chunk
+        self.check(decode_record_key(key, &self.revision, &sub, &chunk))
+        if chunk == 0 and self.revision != self.stamped:
+            self.stamped = self.revision
+            self.change_stamp(self.revision, stamp_of_head(value.p))
+
+    cdef int change_stamp(self, uint64_t revision, Stamp stamp) except -1 nogil:
+        """Writes an entry, unless the last one has the same stamp."""
+        cdef uint8_t name[8]
+        cdef StampMessage texts
+        if (stamp.time_ms == self.stamp.time_ms and stamp.author == self.stamp.author
+                and not (stamp.has_message or self.stamp.has_message)):
+            return 0
+        self.stamp = stamp
+        self.check(read_stamp(self.txn.ops, self.txn.txn, revision, &stamp, &texts))
+        kv_buf_clear(&self.scratch)
+        put_stamp(&self.scratch, &texts)
+        self.check(REC_NOMEM if self.scratch.err else REC_OK)
+        kv_store_be64(name, revision)
+        self.pages.add(kv_slice(&name[0], 8), kv_slice(self.scratch.p, self.scratch.n))
 
     cdef int add_lease(self, kv_slice key, kv_slice value) except -1 nogil:
         cdef uint8_t message[3 * 11]   # three tags and varints

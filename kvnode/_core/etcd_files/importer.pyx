@@ -4,7 +4,8 @@ Caller: kvnode/etcd_files/buckets, which handles the small buckets, for restores
 bolt_format.pxd and exporter.pyx for the file's format.
 
 Records keep their revisions, versions and leases. Each key's index entry and each record's
-predecessor are derived from the order of the records.
+predecessor are derived from the order of the records. A record's stamp is the one in its KeyValue
+message, or else the one in the bucket of stamps.
 
 Invariants:
 1. The same file yields the same store and the same state hash on every member.
@@ -17,10 +18,12 @@ from libc.stdlib cimport calloc, free, qsort
 from libc.string cimport memcpy, memset
 
 from kvnode._core.bytes.buf cimport (
-    kv_arena, kv_arena_alloc, kv_arena_free, kv_load_be64, kv_slice, kv_slice_cmp,
+    kv_arena, kv_arena_alloc, kv_arena_free, kv_buf, kv_buf_clear, kv_buf_free, kv_load_be64,
+    kv_put_bytes, kv_slice, kv_slice_cmp,
 )
 from kvnode._core.bytes.protobuf_fields cimport Fields, fields_of, next_field, read_int
 from kvnode._core.codec.kv_messages cimport KeyValue, decode_kv
+from kvnode._core.codec.stamp_messages cimport StampMessage, decode_stamp, stamp_of_kv
 from kvnode._core.etcd_files.bolt_reader cimport BoltReader, Walk
 from kvnode._core.etcd_files.bolt_format cimport fnv1a
 from kvnode._core.mvcc.lease_keys cimport (
@@ -32,8 +35,11 @@ from kvnode._core.mvcc.key_index cimport (
     HIST_STRIDE, META_TOMBSTONE, SHORT_KEY_MAX, Meta, hist_put, index_get, index_write, value_mark,
 )
 from kvnode._core.mvcc.records cimport (
-    REC_CORRUPT, REC_FAILED, REC_NOMEM, REC_NONE, REC_OK, REC_TOMBSTONE, append_record,
+    REC_CORRUPT, REC_FAILED, REC_NOMEM, REC_NONE, REC_OK, REC_TOMBSTONE, Stamp, append_record,
+    check_memory,
 )
+from kvnode._core.mvcc.stamps cimport hold_message, number_author
+from kvnode._core.mvcc.timeline cimport timeline_add, timeline_store
 from kvnode._core.mvcc.writer cimport Writer, find_lease, fold, writer_free, writer_init
 from kvnode._core.storage.store cimport (
     ST_NOTFOUND, ST_OK, TREE_LEASE_KEYS, TREE_SESSIONS, Store,
@@ -54,7 +60,7 @@ ctypedef struct KeyRow:
     size_t key_bytes           # the key follows the row
 
 # Imports one entry of a bucket and returns a REC_*.
-ctypedef int (*AddEntry)(Importer, kv_slice, kv_slice) noexcept nogil
+ctypedef int (*AddEntry)(Importer, kv_slice, kv_slice) except -2 nogil
 
 
 cdef inline kv_slice key_of(const KeyRow *row) noexcept nogil:
@@ -115,6 +121,34 @@ cdef class KeyTable:
         return count
 
 
+cdef class StampBucket:
+    """Reads a file's stamps in step with its records. See exporter.pyx."""
+
+    cdef Walk walk
+    cdef kv_buf current        # an encoded Stamp
+    cdef kv_slice name, value  # of the next entry
+    cdef bint more
+
+    def __cinit__(self, BoltReader file not None):
+        self.walk = file.walk(b"kvnode_stamps")
+        self.more = self.walk.next(&self.name, &self.value)
+
+    def __dealloc__(self):
+        kv_buf_free(&self.current)
+
+    cdef int advance(self, uint64_t revision) except -1 nogil:
+        """Makes `current` the stamp of a revision. Revisions must ascend."""
+        while self.more:
+            if self.name.n != 8:
+                self.walk.damaged()
+            if kv_load_be64(self.name.p) > revision:
+                break
+            kv_buf_clear(&self.current)
+            kv_put_bytes(&self.current, self.value.p, self.value.n)
+            check_memory(self.current.err)
+            self.more = self.walk.next(&self.name, &self.value)
+
+
 cdef class Importer:
     """Fills a store. `release` is called after each slice to release the memory that it mapped."""
 
@@ -123,6 +157,8 @@ cdef class Importer:
     cdef KeyTable keys         # index entries that are not in the store yet
     cdef bint flushed          # an earlier KeyTable has been written to the store
     cdef Walk walk
+    cdef StampBucket stamps
+    cdef uint64_t stamped      # the revision that w.stamp belongs to
     cdef object release
     cdef uint64_t revision     # the newest revision read
     cdef uint64_t upto
@@ -143,12 +179,14 @@ cdef class Importer:
         Errors: CorruptionError, DiskError.
         """
         self.upto = upto or ~<uint64_t>0
+        self.stamps = StampBucket(file)
         self.add_bucket(file.walk(b"lease"), Importer.add_lease)
         self.add_bucket(file.walk(b"key"), Importer.add_record)
         self.flush_keys()
         with self.begin() as txn:
             if not self.add_missing_leases():
                 raise DiskError("cannot store the leases")
+            self.check(timeline_store(&self.w.timeline, self.w.ops, self.w.txn))
             with nogil:
                 counter_build(&self.w.counter, self.w.txn, min(self.revision, self.upto))
             txn.commit()
@@ -228,7 +266,28 @@ cdef class Importer:
         row.meta = new[0]
         return REC_OK
 
-    cdef int add_record(self, kv_slice name, kv_slice value) noexcept nogil:
+    cdef int add_stamp(self, uint64_t main, kv_slice kv) except -2 nogil:
+        """Sets w.stamp for one more record. The first record of a revision decides it."""
+        cdef Writer *w = &self.w
+        cdef StampMessage stamp
+        cdef kv_slice encoded
+        cdef int rc = REC_OK
+        stamp.message = kv_slice(NULL, 0)
+        if main != self.stamped:
+            self.stamped = main
+            self.stamps.advance(main)
+            encoded = stamp_of_kv(kv)
+            if decode_stamp(encoded if encoded.n else kv_slice(
+                    self.stamps.current.p, self.stamps.current.n), &stamp):
+                return REC_CORRUPT
+            w.stamp = Stamp(stamp.time_ms, 0, stamp.message.n != 0)
+            timeline_add(&w.timeline, main, stamp.time_ms, 0)
+            rc = number_author(&w.authors, w.ops, w.txn, stamp.kind, stamp.author, &w.stamp.author)
+        if rc == REC_OK and w.stamp.has_message:
+            rc = hold_message(w.ops, w.txn, main, stamp.message, 1)
+        return rc
+
+    cdef int add_record(self, kv_slice name, kv_slice value) except -2 nogil:
         cdef uint64_t main, sub
         cdef bint tombstone = name.n == REVISION_BYTES + 1
         cdef KeyValue kv
@@ -263,11 +322,11 @@ cdef class Importer:
             new.version = <uint64_t>kv.version
             new.lease = <uint64_t>kv.lease
             new.value_mark = value_mark(kv.value.n)
-        rc = self.replace_entry(kv.key, &new, &old)
+        rc = self.add_stamp(main, value) or self.replace_entry(kv.key, &new, &old)
         if rc == REC_OK:
             rc = append_record(self.w.ops, self.w.txn, main, <uint32_t>sub,
                                REC_TOMBSTONE if tombstone else 0, new.depth, old.mod_main,
-                               old.mod_sub, &kv, &crc)
+                               old.mod_sub, &self.w.stamp, &kv, &crc)
         if rc == REC_OK and new.depth == 0:
             rc = hist_put(self.w.ops, self.w.txn, kv.key, main, <uint32_t>sub)
         if rc == REC_OK and old.lease:
@@ -307,7 +366,7 @@ cdef class Importer:
             self.w.ops.cursor_close(cur)
         return rc == REC_OK and st == ST_NOTFOUND
 
-    cdef int add_lease(self, kv_slice name, kv_slice value) noexcept nogil:
+    cdef int add_lease(self, kv_slice name, kv_slice value) except -2 nogil:
         cdef Fields f = fields_of(value.p, value.n)
         cdef Lease lease
         lease.ttl = lease.remaining = 0
@@ -321,7 +380,7 @@ cdef class Importer:
         lease.remaining = min(lease.remaining, lease.ttl)      # etcd extends leases at an election
         return lease_put(&self.w, <int64_t>kv_load_be64(name.p), &lease)
 
-    cdef int add_session(self, kv_slice name, kv_slice value) noexcept nogil:
+    cdef int add_session(self, kv_slice name, kv_slice value) except -2 nogil:
         if name.n != 9 or name.p[0] != c"s":
             return REC_OK              # not a session
         if self.w.ops.put(self.w.txn, TREE_SESSIONS, kv_slice(name.p + 1, 8), value) != ST_OK:

@@ -98,7 +98,7 @@ cdef int send_slice(Calls calls, RangeReader reader, LongRead *r) except -100:
     cdef int rc = read_slice(reader, &r.state, &r.out)
     if rc == RANGE_MORE and r.state.stopped:
         if r.last:
-            range_finish(&r.out, r.more, r.count)
+            range_finish(&r.out, &r.req, r.more, r.count)
         rc = REC_OK
     return send_chunk(calls, r, rc)
 

@@ -324,7 +324,7 @@ cdef class NativeConnections(ResponseWriter):
     # --- connections ----------------------------------------------------------------------------
 
     def accept_hello(self, uint32_t number, uint32_t generation, uint64_t session, uint32_t user,
-                     login, uint64_t credit, bytes body not None) -> None:
+                     login, uint64_t credit, bytes body not None, bytes author=b"") -> None:
         """Accepts a HELLO and sends HELLO_OK with `body`. `credit` limits the connection's
         unanswered requests, in bytes. It acts as `user` until `login`, if it has one, expires."""
         cdef Conn *c = self.find(number, generation)
@@ -333,6 +333,7 @@ cdef class NativeConnections(ResponseWriter):
             c.session = session
             c.user = user
             self.login_of[number] = login
+            self.holder_of[number].author = author
             c.credit = credit
             self.send_plain(c, OP_HELLO_OK, body)
 

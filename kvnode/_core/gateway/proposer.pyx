@@ -25,14 +25,14 @@ from libc.stdlib cimport calloc, free, malloc
 from libc.string cimport memcpy, memset
 
 from kvnode._core.bytes.buf cimport (
-    kv_arena, kv_arena_free, kv_arena_init, kv_arena_reset, kv_buf_clear, kv_buf_free, kv_buf_grow,
-    kv_buf_trim, kv_put_bytes, kv_rd, kv_rd_init, kv_store_u16, kv_store_u32,
+    kv_arena, kv_arena_free, kv_arena_init, kv_arena_reset, kv_buf_clear, kv_buf_free,
+    kv_buf_trim, kv_put_bytes, kv_rd, kv_rd_init, kv_slice, kv_store_u32,
 )
 from kvnode._core.codec.envelope cimport (
     ENV_FORMAT_FIRST, ENV_ITEM, FLAG_CLIENT_SESSION, STATE_REFUSED, Group, Request, Result,
     ResultGroup, env_add_request, env_begin_batch, env_next_group, env_next_request,
-    env_open_group, env_read_head, env_requests, env_set_groups, res_next, res_next_group,
-    res_results,
+    env_open_group, env_put_request, env_read_head, env_requests, env_set_groups, res_next,
+    res_next_group, res_results,
 )
 from kvnode._core.codec.request_checks cimport Shape, check_range, inspect_request
 from kvnode._core.codec.kv_messages cimport (
@@ -213,6 +213,7 @@ cdef class Proposer:
         cdef CompactReq compact
         cdef PutReq put
         cdef size_t at
+        cdef Account *client = self.accounts.of(&ref)
         cdef bint reads = kind == KIND_TXN or kind == KIND_TXN_BATCH or kind == KIND_DELETE_RANGE
         if kind == KIND_PUT:
             decode_put(p, n, &put)
@@ -230,13 +231,15 @@ cdef class Proposer:
             decode_compact(p, n, &compact)
             if compact.physical:
                 self.freed.wrap(&ref, compact.revision)
+        cdef Request q = Request(
+            kind, 0, kv_slice(client.author.data(), client.author.size()), kv_slice(p, n))
         if origin != NULL and origin.sequence != 0:
             at = self.open_group(&ref, 1, origin[0], FLAG_CLIENT_SESSION)
-            env_add_request(&self.batch, at, <uint8_t> kind, 0, p, n)
+            env_add_request(&self.batch, at, &q)
             if self.batch.n > self.soft_bytes:
                 self.seal()
         else:
-            self.add_own(&ref, kind, p, n)
+            self.add_own(&ref, &q)
         return True
 
     def release_waiting(self) -> bool:
@@ -375,21 +378,13 @@ cdef class Proposer:
             g.stored_max = self.counters.load(COUNTER_STORED_MAX)
         return env_open_group(&self.batch, &g)
 
-    cdef int add_own(self, const RequestHandle *ref, int kind, const uint8_t *p,
-                     size_t n) except -1:
+    cdef int add_own(self, const RequestHandle *ref, const Request *q) except -1:
         """Queues a valid request for the gateway's own session."""
-        cdef uint8_t *d
         if self.own_refs.size() and self.own_refs.back().user != ref.user:
             self.close_own()
-        d = kv_buf_grow(&self.own_body, 8 + n)
-        if d == NULL:
+        env_put_request(&self.own_body, q)
+        if self.own_body.err:
             raise MemoryError
-        d[0] = <uint8_t> kind
-        d[1] = 0
-        kv_store_u16(d + 2, 0)
-        kv_store_u32(d + 4, <uint32_t> n)
-        if n:
-            memcpy(d + 8, p, n)
         self.own_refs.push_back(ref[0])
         if self.own_body.n > self.soft_bytes:
             self.seal()
@@ -472,8 +467,11 @@ cdef class Proposer:
         if shortage_of(self.counters) == SHORTAGE_ALL:
             self.own.refuse(&ref, CODE_NO_SPACE)
             return
+        cdef const uint8_t *p = &body[0] if body.shape[0] else NULL
+        cdef size_t n = body.shape[0]
+        cdef Request q = Request(kind, 0, kv_slice(NULL, 0), kv_slice(p, n))
         self.accounts.start_write(&ref, False)
-        self.add_own(&ref, kind, &body[0] if body.shape[0] else NULL, body.shape[0])
+        self.add_own(&ref, &q)
 
     def read(self, uint32_t token, const unsigned char[::1] body not None) -> None:
         """Queues a valid RangeRequest from Python. `own` receives the response under `token`."""

@@ -4,13 +4,14 @@
 from libc.stdint cimport int64_t, uint8_t, uint64_t
 from libcpp.vector cimport vector
 
-from kvnode._core.bytes.buf cimport kv_buf
+from kvnode._core.bytes.buf cimport kv_buf, kv_slice
 from kvnode._core.codec.kv_messages cimport RangeReq, RespHeader
 from kvnode._core.admission.memory_accounts cimport MemoryAccounts
 from kvnode._core.admission.admission cimport Admission
 from kvnode._core.gateway.long_reads cimport LongReads
 from kvnode._core.gateway.responses cimport RequestHandle, ResponseWriter, ResponseWriters
 from kvnode._core.mvcc.ranges cimport RangeReader
+from kvnode._core.mvcc.timeline cimport RevisionFinder
 
 cdef enum:
     READ_SERIALIZABLE = 1    # needs no barrier
@@ -39,6 +40,8 @@ cdef class ReadQueue:
         ReadSet serial
         LongReads longs
         RespHeader head
+        RevisionFinder finder
+        kv_buf resolved        # a RangeRequest whose time was turned into a revision
 
     # Queues a valid read. If its client is full, it waits in the account first.
     cdef int add_read(self, const RequestHandle *ref, int flags, const uint8_t *p,
@@ -49,7 +52,8 @@ cdef class ReadQueue:
     cdef size_t bytes(self) noexcept nogil
     cdef int refuse_set(self, ReadSet *s, int code) except -1
     cdef int serve(self, RangeReader reader, ReadSet *s) except -1
+    cdef int resolve_time(self, RangeReader reader, RangeReq *req, kv_slice *body) except -1
     cdef int serve_txn(self, RangeReader reader, ReadItem *item, const uint8_t *p,
                        uint64_t since_ns) except -1
     cdef int serve_short(self, RangeReader reader, ResponseWriter writer, ReadItem *item,
-                         const RangeReq *req, const uint8_t *p) except -1
+                         const RangeReq *req, kv_slice body) except -1

@@ -14,7 +14,8 @@ Invariants:
 
 from libcpp.algorithm cimport swap
 
-from kvnode._core.bytes.buf cimport kv_buf_free, kv_buf_trim, kv_put_bytes, kv_slice
+from kvnode._core.bytes.buf cimport kv_buf_free, kv_buf_trim, kv_put_bytes
+from kvnode._core.bytes.protobuf_fields cimport put_int_field
 from kvnode._core.codec.kv_messages cimport decode_range
 from kvnode._core.admission.memory_accounts cimport Account
 from kvnode._core.gateway.long_reads cimport read_code, read_slice
@@ -50,6 +51,7 @@ cdef class ReadQueue:
         self.admission = admission
         self.accounts = writers.accounts
         self.longs = LongReads(writers, stream_bytes, message_bytes_max)
+        self.finder = RevisionFinder()
         self.head.member_id = member
         self.head.cluster_id = cluster
 
@@ -57,6 +59,7 @@ cdef class ReadQueue:
         kv_buf_free(&self.waiting.bodies)
         kv_buf_free(&self.arriving.bodies)
         kv_buf_free(&self.serial.bodies)
+        kv_buf_free(&self.resolved)
 
     def set_term(self, unsigned long long term) -> None:
         """Sets the Raft term in response headers."""
@@ -137,6 +140,7 @@ cdef class ReadQueue:
         cdef ResponseWriter writer
         cdef kv_buf *out
         cdef const uint8_t *p
+        cdef kv_slice body
         cdef RangeReq req
         cdef int code
         if s.items.empty():
@@ -158,22 +162,39 @@ cdef class ReadQueue:
             code = decode_range(p, item.n, &req)
             if code == CODE_OK and self.admission.on and item.ref.user != USER_NODE:
                 code = self.admission.read(reader, item.ref.user, req.key, req.range_end)
+            body = kv_slice(p, item.n)
+            if code == CODE_OK and req.time_ms:
+                code = self.resolve_time(reader, &req, &body)
             if code:
                 writer.refuse(&item.ref, code)
                 meter_range(code)
             elif item.flags & READ_STREAM:
-                self.longs.start_stream(&item.ref, p, item.n, &self.head, reader)
+                self.longs.start_stream(&item.ref, body.p, body.n, &self.head, reader)
             elif req.range_end.n:
-                self.serve_short(reader, writer, &item, &req, p)
+                self.serve_short(reader, writer, &item, &req, body)
             else:
                 out = writer.open_response(&item.ref)
-                code = reader_serve(reader, KIND_RANGE, p, item.n, &self.head, out)
+                code = reader_serve(reader, KIND_RANGE, body.p, body.n, &self.head, out)
                 writer.close_response(&item.ref, code)
                 meter_range(code)
         cdef uint64_t ended = meter_now_ns()
         meter_ranges(ended - started, ended - s.since_ns)
         clear_set(s)
         return 0
+
+    cdef int resolve_time(self, RangeReader reader, RangeReq *req, kv_slice *body) except -1:
+        """Adds the revision of its time to a request, and to a copy of its body. Returns CODE_*."""
+        if req.revision:
+            return CODE_TIME_NOT_ALLOWED
+        cdef int code = self.finder.find(reader, req.time_ms, &req.revision)
+        if code == CODE_OK:
+            kv_buf_trim(&self.resolved, 1 << 16)
+            kv_put_bytes(&self.resolved, body.p, body.n)
+            put_int_field(&self.resolved, 0x20, req.revision)
+            if self.resolved.err:
+                raise MemoryError
+            body[0] = kv_slice(self.resolved.p, self.resolved.n)
+        return code
 
     cdef int serve_txn(self, RangeReader reader, ReadItem *item, const uint8_t *p,
                        uint64_t since_ns) except -1:
@@ -184,7 +205,7 @@ cdef class ReadQueue:
         return self.writers.of(&item.ref).refuse(&item.ref, code)
 
     cdef int serve_short(self, RangeReader reader, ResponseWriter writer, ReadItem *item,
-                         const RangeReq *req, const uint8_t *p) except -1:
+                         const RangeReq *req, kv_slice body) except -1:
         """Answers a Range over several keys, or hands it to `longs` after its first slice."""
         cdef RangeState st
         cdef kv_buf *out = writer.open_response(&item.ref)
@@ -202,7 +223,7 @@ cdef class ReadQueue:
                 rc = read_slice(reader, &st, out)
             self.accounts.count_work(self.accounts.of(&item.ref), st.work)
             if rc == RANGE_MORE:
-                self.longs.take(&item.ref, p, item.n, &st, phase, &self.head, out.p + base,
+                self.longs.take(&item.ref, body.p, body.n, &st, phase, &self.head, out.p + base,
                                 out.n - base)
                 return writer.undo_response(&item.ref)
             range_free(&st)

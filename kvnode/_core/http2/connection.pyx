@@ -421,7 +421,7 @@ cdef class Connection:
     """One HTTP/2 connection, as an asyncio BufferedProtocol.
 
     With `web` it also serves requests that are not gRPC calls (web_calls). `name` is the user that
-    the client's certificate names, and `peer` is its address.
+    the client's certificate names, `peer` is its address, and `author` signs its writes.
     """
 
     cdef Http2 http2
@@ -466,7 +466,7 @@ cdef class Connection:
     cdef Route *last_route
 
     def __cinit__(self, Http2 http2 not None, transport, bint web=False, bytes name not None=b"",
-                  peer=None):
+                  peer=None, bytes author not None=b""):
         cdef nghttp2_settings_entry[3] settings = [
             nghttp2_settings_entry(NGHTTP2_SETTINGS_INITIAL_WINDOW_SIZE, STREAM_WINDOW),
             nghttp2_settings_entry(NGHTTP2_SETTINGS_MAX_HEADER_LIST_SIZE, http2.header_bytes_max),
@@ -483,6 +483,7 @@ cdef class Connection:
             raise MemoryError
         self.holder = Holder(
             http2.accounts, transport.abort, TLS_CONNECTION_BYTES if web else CONNECTION_BYTES)
+        self.holder.author = author
         self.account = self.holder.account
         http2.conns[self] = None
         nghttp2_submit_settings(self.session, NGHTTP2_FLAG_NONE, settings, 3)

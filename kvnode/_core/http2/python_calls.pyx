@@ -70,6 +70,12 @@ cdef class PythonCall:
         return self.method.streams.user(self.call)
 
     @property
+    def author(self) -> bytes:
+        """The author of the client's writes (base/authors), or b"" once the call has ended."""
+        cdef Stream *s = self.method.streams.find(self.call)
+        return s.account.author.data()[:s.account.author.size()] if s != NULL else b""
+
+    @property
     def peer(self):
         """The client's address as `getpeername` returns it, or None once the call has ended."""
         cdef Stream *s = self.method.streams.find(self.call)
@@ -312,10 +318,10 @@ cdef class PythonStreams(Streams):
                    server_streams, metadata=True)
 
     def open_local(self, str path not None, on_message, on_end, dict metadata=None,
-                   uint32_t user=0, peer=None) -> LocalCall:
+                   uint32_t user=0, peer=None, bytes author not None=b"") -> LocalCall:
         """Calls a routed method as `user`, or as the owner of a token in `metadata`.
 
-        `peer` is the address of the client for which the call is made.
+        `peer` and `author` are those of the client for which the call is made.
         Flushes call `on_message(bytes)` for each response and finally `on_end(status, text)`.
         """
         cdef LocalCall c = LocalCall()
@@ -324,6 +330,7 @@ cdef class PythonStreams(Streams):
         c.chunks = []
         c.peer = peer
         c.holder = Holder(self.accounts, c.evict)
+        c.holder.author = author
         cdef Stream *s = c.start(self, path.encode(), c.holder.account)
         if s != NULL:
             s.user = user

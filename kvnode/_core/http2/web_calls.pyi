@@ -10,6 +10,7 @@ class WebCall:
     target: Final[bytes]
     name: Final[bytes]
     peer: Final[Peer]
+    author: Final[bytes]
     headers: Final[list[tuple[bytes, bytes]]]
     whole: Final[bool]
     gone: Final[bool]

@@ -33,6 +33,7 @@ cdef class WebCall:
     cdef readonly bytes target    # path and query
     cdef readonly bytes name      # the user that the client's certificate names
     cdef readonly object peer     # the client's address
+    cdef readonly bytes author    # of its writes (base/authors)
     cdef readonly list headers    # [(name, value)], without pseudo-headers
     cdef readonly bint whole      # the whole body has arrived
     cdef readonly bint gone       # the stream was reset
@@ -113,6 +114,7 @@ cdef class WebCalls(Methods):
         c.target = dict(fields).get(b":path", b"")
         c.name = <bytes> s.name
         c.peer = (<object> s.conn).peer
+        c.author = s.account.author.data()[:s.account.author.size()]
         c.headers = [(name, value) for name, value in fields if not name.startswith(b":")]
         s.long_left = UINT64_MAX
         self.open[call.number] = c

@@ -17,6 +17,7 @@ cdef enum:
     COST_READ = 16            # reading a record, besides its bytes
     COST_WRITE = 32           # writing a record, besides its bytes
     COST_HISTORY = 1024       # finding an older version of a key
+    COST_STAMP = 64           # looking up and copying the longest author and message
     READ_BYTES_PER_UNIT = 128
     WRITE_BYTES_PER_UNIT = 32
     READS_PER_SORTED_VALUE = 32

@@ -104,7 +104,7 @@ cdef int64_t records_read_max(const RangeReq *r) noexcept nogil:
         return 0
     if r.sort_target != SORT_BY_KEY or r.sort_order == SORT_DESCEND or has_filters(r):
         return INT64_MAX
-    if r.keys_only:
+    if r.keys_only and not r.stamps:
         return 0
     return r.limit if r.limit > 0 else INT64_MAX
 
@@ -123,6 +123,6 @@ cdef int64_t range_cost(Writer *w, const RangeReq *r, uint64_t work_max) except 
         size = size_at(w, it.key, &it.meta, revision) if records_left else 0
         if size:
             records_left -= 1
-            work += reads * read_cost(size)
+            work += reads * read_cost(size) + (COST_STAMP if r.stamps else 0)
     iter_close(&it)
     return work

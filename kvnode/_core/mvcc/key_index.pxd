@@ -7,7 +7,7 @@ from libc.stdint cimport uint8_t, uint16_t, uint32_t, uint64_t
 
 from kvnode._core.bytes.buf cimport kv_buf, kv_slice
 from kvnode._core.codec.kv_messages cimport KeyValue
-from kvnode._core.mvcc.records cimport Record
+from kvnode._core.mvcc.records cimport Record, Stamp
 from kvnode._core.storage.store cimport ST_KEY_MAX, kv_store
 
 cdef enum:
@@ -47,7 +47,7 @@ cdef int index_write(const kv_store *ops, void *txn, kv_slice key, const Meta *m
 # fills in kv.create_revision and kv.version. *old is the previous entry. *crc covers the record.
 # Returns False, and changes nothing, for a tombstone of a key that is not live.
 cdef bint write_version(const kv_store *ops, void *txn, KeyValue *kv, uint32_t sub, bint tombstone,
-                        Meta *old, uint32_t *crc) except -1 nogil
+                        const Stamp *stamp, Meta *old, uint32_t *crc) except -1 nogil
 
 # Deletes the predecessor of `rec`. If `rec` is a tombstone below `limit`, deletes it too, and the
 # key's entry unless the key has a newer version. Returns how many records were due for deletion.

@@ -52,6 +52,7 @@ from kvnode._core.mvcc.records cimport (
     REC_CORRUPT, REC_KEY_BYTES, REC_NOMEM, REC_NONE, REC_OK, REC_TOMBSTONE, append_record, exists,
     key_of_kv, must, raise_for, read_head, read_record, record_chunks, record_key, required,
 )
+from kvnode._core.mvcc.stamps cimport release_message
 from kvnode._core.storage.store cimport (
     TREE_HIST, TREE_KEYS, TREE_REVS, TREE_TAILS, Scan, is_below, scan_close, scan_next, scan_range,
 )
@@ -372,14 +373,14 @@ cdef bint index_upsert(const kv_store *ops, void *txn, const KeyValue *kv, uint3
 # --- writing and freeing versions ---------------------------------------------------------------
 
 cdef bint write_version(const kv_store *ops, void *txn, KeyValue *kv, uint32_t sub, bint tombstone,
-                        Meta *old, uint32_t *crc) except -1 nogil:
+                        const Stamp *stamp, Meta *old, uint32_t *crc) except -1 nogil:
     cdef Meta new
     if not index_upsert(ops, txn, kv, sub, tombstone, old, &new):
         return False
     kv.create_revision = new.create
     kv.version = new.version
     must(append_record(ops, txn, new.mod_main, sub, REC_TOMBSTONE if tombstone else 0, new.depth,
-                       old.mod_main, old.mod_sub, kv, crc))
+                       old.mod_main, old.mod_sub, stamp, kv, crc))
     if new.depth == 0:
         must(hist_put(ops, txn, kv.key, new.mod_main, sub))
     return True
@@ -387,7 +388,7 @@ cdef bint write_version(const kv_store *ops, void *txn, KeyValue *kv, uint32_t s
 
 cdef int delete_record(const kv_store *ops, void *txn, kv_slice key, uint64_t main,
                        uint32_t sub) except -1 nogil:
-    """Deletes a record's chunks and its history entry, unless the record is already gone."""
+    """Deletes a record's chunks and what refers to it, unless the record is already gone."""
     cdef uint8_t space[HIST_KEY_BYTES]
     cdef Record rec
     cdef uint32_t chunk
@@ -396,6 +397,8 @@ cdef int delete_record(const kv_store *ops, void *txn, kv_slice key, uint64_t ma
             must(ops.delete(txn, TREE_REVS, record_key(space, main, sub, chunk)))
         if rec.depth == 0:
             exists(ops.delete(txn, TREE_HIST, hist_key(space, key, main, sub)))
+        if rec.stamp.has_message:
+            must(release_message(ops, txn, main))
 
 
 cdef int free_version(const kv_store *ops, void *txn, kv_slice key, const Record *rec,
@@ -656,11 +659,13 @@ def write(WriteTxn txn not None, uint64_t main, uint32_t sub, bytes key not None
     """Puts `key`, or deletes it if `value` is None. Returns the new record's CRC, or None."""
     cdef KeyValue kv = KeyValue(slice_of(key), 0, main, 0, kv_slice(NULL, 0), 0)
     cdef uint32_t crc
+    cdef Stamp unknown = Stamp(0, 0, False)
     cdef Meta old
     if value is not None:
         kv.value = slice_of(value)
         kv.lease = lease
-    return crc if write_version(txn.ops, txn.txn, &kv, sub, value is None, &old, &crc) else None
+    written = write_version(txn.ops, txn.txn, &kv, sub, value is None, &unknown, &old, &crc)
+    return crc if written else None
 
 
 def write_all(WriteTxn txn not None, uint64_t main, list keys not None, bytes value not None):
@@ -668,9 +673,10 @@ def write_all(WriteTxn txn not None, uint64_t main, list keys not None, bytes va
     cdef KeyValue kv = KeyValue(kv_slice(NULL, 0), 0, main, 0, slice_of(value), 0)
     cdef Meta old
     cdef uint32_t crc
+    cdef Stamp unknown = Stamp(0, 0, False)
     for key in keys:
         kv.key = slice_of(key)
-        write_version(txn.ops, txn.txn, &kv, 0, False, &old, &crc)
+        write_version(txn.ops, txn.txn, &kv, 0, False, &unknown, &old, &crc)
         kv.mod_revision += 1
 
 

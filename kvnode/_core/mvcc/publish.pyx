@@ -25,7 +25,8 @@ from kvnode._core.mvcc.budget cimport (
 from kvnode._core.mvcc.key_index cimport (
     IndexIter, Meta, index_get, iter_close, iter_init, iter_next, meta_live,
 )
-from kvnode._core.mvcc.records cimport exists
+from kvnode._core.mvcc.records cimport exists, must
+from kvnode._core.mvcc.stamps cimport hold_message
 from kvnode._core.mvcc.writer cimport read_value, write_delete, write_put
 from kvnode._core.shared.codes cimport (
     CODE_CONFLICT, CODE_FUTURE_REV, CODE_OK, CODE_REQUEST_TOO_LARGE, CODE_TOO_MUCH_WORK,
@@ -151,7 +152,7 @@ cdef int check_change(Writer *w, const Publication *p, kv_slice key, const PutRe
 
 cdef int check_changes(Writer *w, Budget *budget, const Publication *p) except -1 nogil:
     cdef Items puts = p.puts, deletes = p.deletes
-    cdef uint64_t size = 0, stored = 0
+    cdef uint64_t size = 0, stored = p.message.n if puts.count else 0
     cdef PutReq put
     cdef kv_slice key
     cdef int code = CODE_OK
@@ -172,8 +173,11 @@ cdef int publish(Writer *w, Budget *budget, const Publication *p) except -1 nogi
     cdef int code = check_guards(w, budget, p) or check_changes(w, budget, p)
     if code != CODE_OK:
         return code
+    w.signature.message = p.message
     while next_put(&puts, &put):
         write_put(w, &put, NULL, NULL)
     while next_delete(&deletes, &delete.key):
         write_delete(w, &delete, NULL, NULL)
+    if w.sub and p.message.n:
+        must(hold_message(w.ops, w.txn, w.revision + 1, p.message, w.sub))
     return CODE_OK

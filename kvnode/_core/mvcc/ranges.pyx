@@ -22,23 +22,23 @@ Invariants:
 4. Once a Range has its keys, it visits only two more blocks of the index. It takes the count of
    those between them from counts.pyx, unless visiting is cheaper. It skips deleted keys likewise.
 
-Callers handle permissions and read barriers. Budgets count work, so no clock is needed.
+Callers handle permissions and read barriers, and turn a request's time into its revision. Budgets
+count work, so no clock is needed.
 """
 
 from libc.stdint cimport INT64_MAX
 from libc.stdlib cimport realloc, free as c_free
-from libc.string cimport memcmp, memcpy, memset, strlen
+from libc.string cimport memcmp, memcpy, memmove, memset, strlen
 
 from kvnode._core.bytes.buf cimport (
     kv_buf_clear, kv_buf_free, kv_buf_grow, kv_buf_init, kv_buf_trim, kv_get_varint, kv_load_be64,
     kv_put_bytes, kv_rd, kv_slice, kv_slice_cmp, kv_varint_size, kv_varint_write,
 )
-from kvnode._core.bytes.protobuf_fields cimport int_field_size
 from kvnode._core.codec.request_checks cimport check_range
 from kvnode._core.codec.kv_messages cimport (
     SORT_BY_CREATE, SORT_BY_KEY, SORT_BY_MOD, SORT_BY_VALUE, SORT_BY_VERSION, SORT_DESCEND,
     SORT_NONE, KeyValue, decode_kv, decode_range, kv_size, kv_write, put_header, range_add,
-    range_add_keys_only, range_finish,
+    range_add_keys_only, range_finish, range_finish_size,
 )
 from kvnode._core.mvcc.counts cimport (
     SPAN_NONE, SPAN_READY, SPAN_REWINDING, span_choose, span_free, span_rewind,
@@ -52,6 +52,7 @@ from kvnode._core.mvcc.records cimport (
     REC_CORRUPT, REC_FAILED, REC_NOMEM, REC_NONE, REC_OK, SCRATCH_KEEP, Record, exists, key_of_kv,
     must, read_head, read_record, required,
 )
+from kvnode._core.mvcc.stamps cimport append_stamp
 from kvnode._core.shared.codes cimport (
     CODE_COMPACTED, CODE_CORRUPT, CODE_FUTURE_REV, CODE_OK, CODE_UNAVAILABLE, CODE_UNKNOWN_KIND,
     KIND_RANGE,
@@ -170,9 +171,8 @@ cdef inline bint is_key(kv_slice kv, kv_slice key) noexcept nogil:
     return kv.n >= lead + key.n and memcmp(kv.p + lead, key.p, key.n) == 0
 
 
-cdef int emit(const kv_store *ops, void *txn, int keys_mode, kv_slice key, Seen *s,
-              kv_buf *scratch, kv_buf *out) noexcept nogil:
-    """Appends one `kvs` field. `key` is empty for a sorted item, whose key is in the record."""
+cdef int emit_plain(const kv_store *ops, void *txn, int keys_mode, kv_slice key, Seen *s,
+                    kv_buf *scratch, kv_buf *out) noexcept nogil:
     cdef Record rec
     cdef int rc
     if keys_mode == KEYS_BARE:
@@ -192,6 +192,32 @@ cdef int emit(const kv_store *ops, void *txn, int keys_mode, kv_slice key, Seen 
     return REC_OK
 
 
+cdef int add_stamp(const kv_store *ops, void *txn, const Seen *s, size_t at,
+                   kv_buf *out) noexcept nogil:
+    """Adds the stamp to the `kvs` field that starts at `at` and ends `out`."""
+    cdef Record rec
+    cdef int rc = read_head(ops, txn, s.main, s.sub, &rec)
+    if rc != REC_OK or out.err:
+        return required(rc)
+    cdef kv_rd field = kv_rd(out.p + at + 1, out.p + out.n, False)
+    cdef size_t old_width = kv_varint_size(kv_get_varint(&field))
+    rc = append_stamp(ops, txn, &rec, out)
+    cdef size_t n = out.n - at - 1 - old_width, width = kv_varint_size(n)
+    if width > old_width and kv_buf_grow(out, width - old_width) != NULL:
+        memmove(out.p + at + 1 + width, out.p + at + 1 + old_width, n)
+    if not out.err:
+        kv_varint_write(out.p + at + 1, n)
+    return rc
+
+
+cdef inline int emit(const kv_store *ops, void *txn, const RangeReq *req, kv_slice key, Seen *s,
+                     kv_buf *scratch, kv_buf *out) noexcept nogil:
+    """Appends one `kvs` field. `key` is empty for a sorted item, whose key is in the record."""
+    cdef size_t at = out.n
+    cdef int rc = emit_plain(ops, txn, keys_mode_of(req), key, s, scratch, out)
+    return add_stamp(ops, txn, s, at, out) if req.stamps and rc == REC_OK else rc
+
+
 cdef int emit_or_measure(RangeState *st, const kv_store *ops, void *txn, kv_slice key, Seen *s,
                          kv_buf *out) noexcept nogil:
     """Emits a key or, while sizing, adds the size of its field to st.size."""
@@ -199,19 +225,22 @@ cdef int emit_or_measure(RangeState *st, const kv_store *ops, void *txn, kv_slic
     cdef int rc
     st.emitted += 1
     if not st.sizing:
-        return emit(ops, txn, st.keys_mode, key, s, &st.scratch, out)
+        return emit(ops, txn, st.req, key, s, &st.scratch, out)
+    kv_buf_clear(&st.scratch2)
     if st.keys_mode != KEYS_NO:
-        kv_buf_clear(&st.scratch2)
-        rc = emit(ops, txn, st.keys_mode, key, s, &st.scratch, &st.scratch2)
+        rc = emit(ops, txn, st.req, key, s, &st.scratch, &st.scratch2)
         st.size += st.scratch2.n
         return REC_NOMEM if st.scratch2.err else rc
-    if s.kv_bytes == 0:
+    if s.kv_bytes == 0 or st.req.stamps:
         rc = read_head(ops, txn, s.main, s.sub, &rec)
+        if rc == REC_OK and st.req.stamps:
+            rc = append_stamp(ops, txn, &rec, &st.scratch2)
         if rc != REC_OK:
             return required(rc)
         s.kv_bytes = rec.kv_bytes
-    st.size += 1 + kv_varint_size(s.kv_bytes) + s.kv_bytes
-    return REC_OK
+    cdef size_t n = s.kv_bytes + st.scratch2.n
+    st.size += 1 + kv_varint_size(n) + n
+    return REC_NOMEM if st.scratch2.err else REC_OK
 
 
 # --- slices -------------------------------------------------------------------------------------
@@ -533,9 +562,9 @@ cdef int range_step(RangeState *st, const kv_store *ops, void *txn, int64_t floo
             return rc
     st.phase = PHASE_DONE
     if st.sizing:
-        st.size += int_field_size(st.more) + int_field_size(st.count)
+        st.size += range_finish_size(st.req, st.more, st.count)
         return REC_OK
-    range_finish(out, st.more, st.count)
+    range_finish(out, st.req, st.more, st.count)
     return REC_NOMEM if out.err else REC_OK
 
 
@@ -581,10 +610,10 @@ cdef int range_one(const kv_store *ops, void *txn, const RangeReq *req, int64_t 
     cdef int rc = (index_get(ops, txn, req.key, &meta)
                    or see(ops, txn, req.key, &meta, at, floor, True, &seen, &steps))
     if rc == REC_OK and not req.count_only and passes(req, &seen):
-        rc = emit(ops, txn, keys_mode_of(req), req.key, &seen, scratch, out)
+        rc = emit(ops, txn, req, req.key, &seen, scratch, out)
     if rc != REC_OK and rc != REC_NONE:
         return rc
-    range_finish(out, False, 1 if rc == REC_OK else 0)
+    range_finish(out, req, False, 1 if rc == REC_OK else 0)
     return REC_NOMEM if out.err else REC_OK
 
 

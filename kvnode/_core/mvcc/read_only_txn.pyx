@@ -98,7 +98,7 @@ cdef int step_range(ReadOnlyTxn *t, RangeReader reader, uint64_t work_max, size_
                              bytes_max, out)
     t.work += t.range.work
     if rc == RANGE_MORE and t.range.stopped:
-        range_finish(out, t.part.more, t.part.count)
+        range_finish(out, t.part.op.body.range_req, t.part.more, t.part.count)
         rc = REC_OK
     t.in_range = rc == RANGE_MORE
     return rc
@@ -192,7 +192,7 @@ cdef int emit(ReadOnlyTxn *t, RangeReader reader, uint64_t work_max, size_t byte
     if t.part.keys:
         return step_range(t, reader, work_max, bytes_max, out)
     if t.part.op.kind == OP_RANGE:
-        range_finish(out, t.part.more, t.part.count)
+        range_finish(out, t.part.op.body.range_req, t.part.more, t.part.count)
     return REC_OK
 
 

@@ -15,7 +15,9 @@ so it raises instead, through `must` and `exists`. They take the GIL only to rai
 
 from libc.stdint cimport uint8_t, uint32_t, uint64_t
 
-from kvnode._core.bytes.buf cimport kv_buf, kv_slice, kv_store_be32, kv_store_be64
+from kvnode._core.bytes.buf cimport (
+    kv_buf, kv_load_u32, kv_load_u64, kv_slice, kv_store_be32, kv_store_be64,
+)
 from kvnode._core.codec.kv_messages cimport KeyValue
 from kvnode._core.storage.store cimport kv_store
 
@@ -28,8 +30,9 @@ cdef enum:
 
     REC_VERSION = 1
     REC_KEY_BYTES = 16
-    REC_HEAD_BYTES = 24
-    REC_TOMBSTONE = 1        # the only flag
+    REC_HEAD_BYTES = 36
+    REC_TOMBSTONE = 1        # flags
+    REC_MESSAGE = 2
 
     SCRATCH_KEEP = 1 << 20   # larger scratch buffers are released after use
 
@@ -52,6 +55,16 @@ cdef inline int required(int rc) noexcept nogil:
     """Turns REC_NONE into REC_CORRUPT, for data that has to exist."""
     return REC_CORRUPT if rc == REC_NONE else rc
 
+# What a record holds of its stamp. stamps.pyx has the texts. If it is all zeros, it is unknown.
+ctypedef struct Stamp:
+    uint64_t time_ms
+    uint32_t author
+    bint has_message
+
+cdef inline Stamp stamp_of_head(const uint8_t *head) noexcept nogil:
+    """Reads the stamp from the first REC_HEAD_BYTES of a record, without checking the CRC."""
+    return Stamp(kv_load_u64(head + 24), kv_load_u32(head + 32), head[5] & REC_MESSAGE != 0)
+
 # A decoded record. `kv` is its KeyValue message and points into the store. For a chunked record,
 # read_head and decode_record yield only the first chunk, which includes the whole key; read_record
 # and finish_record assemble the message in the caller's buffer.
@@ -64,6 +77,7 @@ ctypedef struct Record:
     uint32_t prev_sub
     uint32_t kv_bytes
     uint32_t crc             # of chunk 0
+    Stamp stamp
     kv_slice kv
 
 cdef inline kv_slice record_key(uint8_t *space, uint64_t main, uint32_t sub,
@@ -84,7 +98,7 @@ cdef uint32_t record_chunks(const Record *rec) noexcept nogil
 
 # Appends the record of `kv` at (main, sub). `flags` is REC_TOMBSTONE or 0. *crc covers all chunks.
 cdef int append_record(const kv_store *ops, void *txn, uint64_t main, uint32_t sub, uint8_t flags,
-                       uint8_t depth, uint64_t prev_main, uint32_t prev_sub,
+                       uint8_t depth, uint64_t prev_main, uint32_t prev_sub, const Stamp *stamp,
                        const KeyValue *kv, uint32_t *crc) noexcept nogil
 
 # Reads a whole record. `buf` is used only if the record is chunked.

@@ -9,13 +9,15 @@ The value of chunk 0:
 
     0  u32 crc32c of bytes 4..
     4  u8  version = 1
-    5  u8  flags: 1 tombstone
+    5  u8  flags: 1 tombstone, 2 its revision has a message (stamps.pyx)
     6  u8  depth: counts the key's versions from 1, modulo 64; continues across deletes
     7  u8  zero
     8  u64 prev_main: previous record of the key, 0 = none; across deletes too
     16 u32 prev_sub
     20 u32 kv_bytes: length of the whole KeyValue message
-    24 the message as etcd marshals it; a tombstone has only key and mod_revision
+    24 u64 time_ms: Unix time of the revision, 0 = unknown
+    32 u32 author: its number (stamps.pyx), 0 = unknown
+    36 the message as etcd marshals it; a tombstone has only key and mod_revision
 
 LMDB keeps a value of up to about 2 KB in a leaf, with its neighbours. A larger one gets whole
 pages, so 4,200 bytes would take 8,192. Such a record is therefore cut into chunks that fill whole
@@ -24,11 +26,11 @@ gets a page too. Above 64 KiB, chunks of 16 pages are cut off first.
 
 Chunk 0 holds at least everything before the value, so reading the key takes one chunk. Each later
 chunk holds a u32 CRC and the next part of the message. Each CRC continues the previous one, which
-detects a chunk from another record. A message of 5,000 bytes is cut into 630, 294 and 4,076 bytes.
+detects a chunk from another record. A message of 5,000 bytes is cut into 618, 306 and 4,076 bytes.
 
-Example: key "a" = "1" put at revision 2 in an empty store:
+Example: key "a" = "1" put at revision 2 in an empty store, without a stamp:
 
-    dbac7711 01 00 01 00 0000000000000000 00000000 0c000000
+    2b22c886 01 00 01 00 0000000000000000 00000000 0c000000 0000000000000000 00000000
     0a0161 1002 1802 2001 2a0131
 
 Invariants:
@@ -98,27 +100,30 @@ cdef uint32_t record_chunks(const Record *rec) noexcept nogil:
 # --- append -------------------------------------------------------------------------------------
 
 cdef inline void fill_head(uint8_t *d, uint8_t flags, uint8_t depth, uint64_t prev_main,
-                           uint32_t prev_sub, uint32_t kv_bytes) noexcept nogil:
+                           uint32_t prev_sub, uint32_t kv_bytes, const Stamp *stamp) noexcept nogil:
     d[4] = REC_VERSION
-    d[5] = flags
+    d[5] = flags | (REC_MESSAGE if stamp.has_message else 0)
     d[6] = depth
     d[7] = 0
     kv_store_u64(d + 8, prev_main)
     kv_store_u32(d + 16, prev_sub)
     kv_store_u32(d + 20, kv_bytes)
+    kv_store_u64(d + 24, stamp.time_ms)
+    kv_store_u32(d + 32, stamp.author)
 
 
 cdef int append_record(const kv_store *ops, void *txn, uint64_t main, uint32_t sub, uint8_t flags,
-                       uint8_t depth, uint64_t prev_main, uint32_t prev_sub,
+                       uint8_t depth, uint64_t prev_main, uint32_t prev_sub, const Stamp *stamp,
                        const KeyValue *kv, uint32_t *crc) noexcept nogil:
     cdef size_t n = kv_size(kv)
     cdef uint8_t space[REC_KEY_BYTES]
     cdef uint8_t *d
     if REC_HEAD_BYTES + n > LEAF_VALUE_BYTES_MAX:
-        return append_chunked(ops, txn, main, sub, flags, depth, prev_main, prev_sub, kv, n, crc)
+        return append_chunked(ops, txn, main, sub, flags, depth, prev_main, prev_sub, stamp, kv, n,
+                              crc)
     if ops.append(txn, TREE_REVS, record_key(space, main, sub, 0), REC_HEAD_BYTES + n, &d) != ST_OK:
         return REC_FAILED
-    fill_head(d, flags, depth, prev_main, prev_sub, <uint32_t>n)
+    fill_head(d, flags, depth, prev_main, prev_sub, <uint32_t>n, stamp)
     kv_write(d + REC_HEAD_BYTES, kv)
     crc[0] = kv_crc32c(0, d + 4, REC_HEAD_BYTES - 4 + n)
     kv_store_u32(d, crc[0])
@@ -139,7 +144,7 @@ cdef void take_bytes(uint8_t *dst, kv_slice *part, size_t n) noexcept nogil:
 
 
 cdef int append_chunked(const kv_store *ops, void *txn, uint64_t main, uint32_t sub, uint8_t flags,
-                        uint8_t depth, uint64_t prev_main, uint32_t prev_sub,
+                        uint8_t depth, uint64_t prev_main, uint32_t prev_sub, const Stamp *stamp,
                         const KeyValue *kv, size_t n, uint32_t *crc) noexcept nogil:
     """Encodes the message as a list of parts, so that the key and the value are copied once."""
     cdef KeyValue numbers = kv[0]
@@ -166,7 +171,7 @@ cdef int append_chunked(const kv_store *ops, void *txn, uint64_t main, uint32_t 
         if ops.append(txn, TREE_REVS, record_key(space, main, sub, chunk), head + size, &d):
             return REC_FAILED
         if chunk == 0:
-            fill_head(d, flags, depth, prev_main, prev_sub, <uint32_t>n)
+            fill_head(d, flags, depth, prev_main, prev_sub, <uint32_t>n, stamp)
         take_bytes(d + head, parts, size)
         crc[0] = kv_crc32c(crc[0], d + 4, head - 4 + size)
         kv_store_u32(d, crc[0])
@@ -195,11 +200,12 @@ cdef int decode_record(kv_slice value, uint64_t main, uint32_t sub, Record *rec)
         return REC_CORRUPT
     cdef size_t part = value.n - REC_HEAD_BYTES
     rec[0] = Record(
-        main=main, sub=sub, flags=p[5], depth=p[6], prev_main=kv_load_u64(p + 8),
-        prev_sub=kv_load_u32(p + 16), kv_bytes=kv_load_u32(p + 20), crc=kv_load_u32(p),
-        kv=kv_slice(p + REC_HEAD_BYTES, part),
+        main=main, sub=sub, flags=p[5] & REC_TOMBSTONE, depth=p[6],
+        prev_main=kv_load_u64(p + 8), prev_sub=kv_load_u32(p + 16), kv_bytes=kv_load_u32(p + 20),
+        crc=kv_load_u32(p), stamp=stamp_of_head(p), kv=kv_slice(p + REC_HEAD_BYTES, part),
     )
-    if p[4] != REC_VERSION or p[5] & ~REC_TOMBSTONE or p[7] or p[6] >= 64 or part > rec.kv_bytes:
+    if (p[4] != REC_VERSION or p[5] & ~(REC_TOMBSTONE | REC_MESSAGE) or p[7] or p[6] >= 64
+            or part > rec.kv_bytes):
         return REC_CORRUPT
     # Invariant 3. Without it, following prev could loop forever.
     if rec.prev_main > main or (rec.prev_main == main and rec.prev_sub >= sub):

@@ -6,6 +6,9 @@ from kvnode._core.bytes.buf cimport kv_buf, kv_load_u32, kv_put_bytes, kv_put_u3
 from kvnode._core.codec.kv_messages cimport DeleteReq, PutReq, RangeReq, RespHeader
 from kvnode._core.mvcc.counts cimport Counter
 from kvnode._core.mvcc.key_index cimport Meta
+from kvnode._core.mvcc.records cimport Stamp
+from kvnode._core.mvcc.stamps cimport Authors
+from kvnode._core.mvcc.timeline cimport Timeline
 from kvnode._core.storage.store cimport kv_store
 
 cdef enum:
@@ -23,6 +26,14 @@ cdef enum:
     EVENT_LEASE_REVOKE = 11
     EVENT_LEASE_CHECKPOINT = 12
     EVENT_AUTH = 13
+    EVENT_STAMP = 14
+
+# What the stamp of the current request is made from.
+ctypedef struct Signature:
+    uint64_t clock_ms         # the leader's; 0: unknown
+    uint32_t user             # 0: none, so the author counts
+    kv_slice author           # base/authors; empty: unknown
+    kv_slice message
 
 ctypedef struct Writer:
     const kv_store *ops
@@ -34,6 +45,10 @@ ctypedef struct Writer:
     uint64_t puts             # for metrics, counted per transaction of the store
     uint64_t put_bytes        # keys and values of those puts
     uint64_t deletes
+    Signature signature       # set it before each request
+    Stamp stamp               # of the current revision
+    Authors authors
+    Timeline timeline         # store it before each commit
     Counter counter           # flush it before each commit
     kv_buf keys               # scratch: keys to delete
     kv_buf value              # scratch: the value kept by ignore_value, chunked records

@@ -11,7 +11,7 @@ For a record, the CRC covers its content rather than its stored form: these 48 b
     0  u64 main revision     12 u32 1 for a tombstone    24 u64 version      40 u32 key length
     8  u32 sub revision      16 u64 create revision      32 u64 lease        44 u32 value length
 
-Compactions, sessions, alarms, outcomes and so on are events. Their CRC covers a tag and three
+Stamps, compactions, sessions, alarms and so on are events. Their CRC covers a tag and three
 numbers, all u64, followed by bytes that depend on the tag.
 
 Invariants:
@@ -21,6 +21,7 @@ Invariants:
 2. The sub-revisions of a revision are 0, 1, 2... in the order of writing.
 3. A write is never refused. Callers check first, so only the store can fail.
 4. Every write keeps TREE_LEASE_KEYS consistent with the record's lease (leases.pyx).
+5. All records of a revision have the same stamp. A request that writes nothing stores no author.
 """
 
 from libc.string cimport memset
@@ -44,6 +45,8 @@ from kvnode._core.mvcc.records cimport (
     REC_CORRUPT, REC_TOMBSTONE, SCRATCH_KEEP, Record, check_memory, exists, id_key, must, raise_for,
     read_record,
 )
+from kvnode._core.mvcc.stamps cimport number_author, number_user
+from kvnode._core.mvcc.timeline cimport timeline_add, timeline_next
 from kvnode._core.shared.codes cimport CODE_KEY_NOT_FOUND, CODE_LEASE_NOT_FOUND, CODE_OK
 from kvnode._core.storage.store cimport TREE_LEASES
 
@@ -137,10 +140,30 @@ cdef int find_lease(const kv_store *ops, void *txn, int64_t lease) noexcept nogi
 
 # --- writing --------------------------------------------------------------------------------------
 
+cdef int stamp_revision(Writer *w) except -1 nogil:
+    """Makes the stamp of a new revision from the signature."""
+    cdef const Signature *s = &w.signature
+    cdef Stamp *stamp = &w.stamp
+    if not (s.user and exists(number_user(&w.authors, w.ops, w.txn, s.user, &stamp.author))):
+        stamp.author = 0
+        if s.author.n:
+            must(number_author(&w.authors, w.ops, w.txn, s.author.p[0],
+                               kv_slice(s.author.p + 1, s.author.n - 1), &stamp.author))
+    stamp.time_ms = timeline_next(&w.timeline, s.clock_ms)
+    stamp.has_message = s.message.n != 0
+    timeline_add(&w.timeline, w.revision + 1, stamp.time_ms, w.compacted)
+    if stamp.time_ms or stamp.author or stamp.has_message:
+        fold_event(&w.hash, EVENT_STAMP, stamp.time_ms, stamp.author, 0, s.message.p, s.message.n)
+
+
 cdef bint write_key(Writer *w, KeyValue *kv, bint tombstone, Meta *old) except -1 nogil:
     """Calls write_version, then updates the counts, the lease's keys and the state hash."""
     cdef uint32_t crc
-    if not write_version(w.ops, w.txn, kv, w.sub, tombstone, old, &crc):
+    if w.sub == 0:
+        if tombstone and not (exists(index_get(w.ops, w.txn, kv.key, old)) and meta_live(old)):
+            return False
+        stamp_revision(w)
+    if not write_version(w.ops, w.txn, kv, w.sub, tombstone, &w.stamp, old, &crc):
         return False
     if tombstone or not meta_live(old):
         counter_add(&w.counter, w.txn, kv.key, Position(kv.mod_revision, w.sub),

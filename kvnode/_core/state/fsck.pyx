@@ -16,6 +16,8 @@ The checks:
     points to the latest record of a live key with that lease.
  7. The blocks in TREE_BLOCKS cover all keys, and their counts agree with TREE_KEYS. Every change
     above the compact revision matches its record.
+ 8. Every record's author and message are in TREE_STAMPS. Every entry there has a correct CRC, and
+    every message has a record.
 
 This module repairs nothing and does not check LMDB's own pages. A page that LMDB cannot parse
 either causes a finding for the whole tree, or crashes the process, which the supervisor counts.
@@ -29,6 +31,7 @@ from kvnode._core.bytes.buf cimport (
 )
 from kvnode._core.bytes.slices cimport bytes_of, slice_of
 from kvnode._core.codec.kv_messages cimport KeyValue, decode_kv
+from kvnode._core.codec.stamp_messages cimport StampMessage
 from kvnode._core.mvcc.lease_keys cimport LEASE_KEY_BYTES, lease_entry
 from kvnode._core.lease.leases cimport Lease, decode_lease_record, lease_get
 from kvnode._core.mvcc.counts cimport (
@@ -43,9 +46,10 @@ from kvnode._core.mvcc.records cimport (
     REC_CORRUPT, REC_FAILED, REC_KEY_BYTES, REC_NONE, REC_OK, REC_TOMBSTONE, Record, decode_record,
     decode_record_key, finish_record, key_of_kv, read_head, record_chunks, record_key,
 )
+from kvnode._core.mvcc.stamps cimport check_stamp_entry, read_stamp
 from kvnode._core.storage.store cimport (
     ST_OK, TREE_BLOCKS, TREE_HIST, TREE_KEYS, TREE_LEASES, TREE_LEASE_KEYS, TREE_META, TREE_REVS,
-    Scan, Store, kv_store, scan_close, scan_next, scan_open,
+    TREE_STAMPS, Scan, Store, kv_store, scan_close, scan_next, scan_open,
 )
 from kvnode._core.storage.store_txn cimport ReadTxn
 
@@ -137,6 +141,7 @@ cdef int check_in_hist(Slice c, kv_slice at, const Record *rec, kv_slice key) ex
 cdef int check_record(Slice c, kv_slice at, Record *rec) except -1 nogil:
     cdef KeyValue kv
     cdef Meta meta
+    cdef StampMessage stamp
     if finish_record(c.ops, c.txn, rec, &c.buf) != REC_OK:
         return note(c, at, b"a chunk of the record is missing or damaged (CRC)")
     if decode_kv(rec.kv.p, rec.kv.n, &kv) != 0 or kv.key.n == 0:
@@ -155,6 +160,8 @@ cdef int check_record(Slice c, kv_slice at, Record *rec) except -1 nogil:
         c.heads += 1
         if compare_head(rec, &kv, &meta) != NULL:
             note(c, at, compare_head(rec, &kv, &meta))
+    if read_stamp(c.ops, c.txn, rec.main, &rec.stamp, &stamp) != REC_OK:
+        note(c, at, b"record's author or message is missing or damaged (CRC)")
     if rec.prev_main > c.compact:
         check_prev(c, at, rec, kv.key)
     if rec.depth == 0:
@@ -304,7 +311,7 @@ cdef bint scan_changes(Slice c, kv_slice start, uint64_t bytes_max) except -1 no
     return rc != REC_FAILED
 
 
-# ---- history and leases ------------------------------------------------------------------------
+# ---- history, leases, stamps -------------------------------------------------------------------
 
 cdef int check_hist(Slice c, kv_slice k) except -1 nogil:
     cdef kv_slice key
@@ -358,6 +365,9 @@ cdef bint scan_entries(Slice c, kv_slice start, uint64_t count_max) except -1 no
             check_hist(c, scan.key)
         elif c.tree == TREE_LEASES:
             check_lease(c, scan.key, scan.value)
+        elif c.tree == TREE_STAMPS:
+            if check_stamp_entry(c.ops, c.txn, scan.key, scan.value) != REC_OK:
+                note(c, scan.key, b"entry is damaged (CRC), or is a message without a record")
         else:
             check_attached(c, scan.key)
         c.records += 1
@@ -416,6 +426,9 @@ cdef class Checker:
 
     def leases(self, bytes start not None, uint64_t count_max):
         return self.run(scan_entries, TREE_LEASES, slice_of(start), count_max)
+
+    def stamps(self, bytes start not None, uint64_t count_max):
+        return self.run(scan_entries, TREE_STAMPS, slice_of(start), count_max)
 
     def attached(self, bytes start not None, uint64_t count_max):
         return self.run(scan_entries, TREE_LEASE_KEYS, slice_of(start), count_max)

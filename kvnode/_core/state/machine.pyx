@@ -21,6 +21,7 @@ The state machine keeps these values in TREE_META. Numbers are little-endian u64
                sorted by alarm, member
     "members"  the member table that the caller passes with an entry (net/members)
     "cluster"  cluster id
+    "timeline" the times of the revisions (mvcc/timeline); missing before the first one
 
 Each group is first looked up in its session's window. If it was executed before, the stored outcome
 answers it. Otherwise its requests run in order and the outcome is stored. A refused group changes
@@ -40,7 +41,8 @@ Members batch entries differently and are rarely at the same index. To compare t
 the hash at the last 32 indexes, and at the last 32 multiples of 32, 1,024 and 32,768. Two members
 that are less than a million entries apart have an index in common.
 
-The state depends on no clock and no randomness. The caller decides when to free or raise an alarm.
+The state depends on no randomness, and on no clock but the one in the log. The caller decides when
+to free or raise an alarm.
 """
 
 from libc.stdint cimport int64_t, uint32_t
@@ -65,6 +67,7 @@ from kvnode._core.mvcc.counts cimport counter_flush
 from kvnode._core.state.freeing cimport RECORD_BYTES, free_slice, freeing_pending
 from kvnode._core.mvcc.ranges cimport AT_LIMIT_BIT, Heads, read_heads, read_numbers
 from kvnode._core.mvcc.records cimport REC_CORRUPT, check_memory, exists, must, raise_for
+from kvnode._core.mvcc.timeline cimport timeline_load, timeline_store
 from kvnode._core.mvcc.txn_executor cimport too_large
 from kvnode._core.mvcc.writer cimport (
     EVENT_COMPACT, EVENT_MALFORMED, EVENT_REPEATED, Writer, fold_event,
@@ -180,6 +183,7 @@ cdef int execute(Loop *m, const Group *g, kv_buf *out) except -1 nogil:
     cdef int code
     kv_buf_clear(&m.outcome)
     m.x.budget.stored_max = g.stored_max
+    m.x.clock_ms = g.time_ms
     if out != NULL:
         at = res_open_group(out, g.slot, g.incarnation, STATE_EXECUTED, 0)
     env_requests(g, &r, &left)
@@ -349,6 +353,7 @@ cdef int store_state(Loop *m) except -1 nogil:
     if m.x.alarms_dirty:
         m.x.alarms_dirty = False
         put_meta(m, "alarms", m.x.alarms.p, m.x.alarms.n)
+    must(timeline_store(&m.x.w.timeline, m.x.w.ops, m.x.w.txn))
     counter_flush(&m.x.w.counter, m.x.w.txn)
     sessions_flush(&m.x.sessions, m.x.w.ops, m.x.w.txn)
 
@@ -378,6 +383,7 @@ cdef int load_state(Loop *m) except -1:
         kv_put_bytes(&m.x.alarms, alarms.p, alarms.n)
         check_memory(m.x.alarms.err)
         alarms_changed(&m.x)
+    must(timeline_load(&w.timeline, w.ops, w.txn))
     sessions_load(&m.x.sessions, w.ops, w.txn)
 
 

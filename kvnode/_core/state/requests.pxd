@@ -44,6 +44,7 @@ ctypedef struct Exec:
     bint corrupt
     RespHeader head               # has the term of the current entry
     uint64_t index                # of the current entry
+    uint64_t clock_ms             # the leader's, from the current group
     uint64_t cursor_main          # freeing: the next record to examine
     uint32_t cursor_sub
     uint64_t freed                # freeing: reads below this revision may miss records

@@ -64,7 +64,7 @@ from kvnode._core.mvcc.publish cimport publish
 from kvnode._core.mvcc.records cimport SCRATCH_KEEP, check_memory, must
 from kvnode._core.mvcc.txn_executor cimport txn_has_put, txn_run
 from kvnode._core.mvcc.writer cimport (
-    EVENT_ALARM_CLEAR, EVENT_ALARM_SET, EVENT_AUTH, EVENT_COMPACT, fold_event,
+    EVENT_ALARM_CLEAR, EVENT_ALARM_SET, EVENT_AUTH, EVENT_COMPACT, Signature, fold_event,
     read_range, write_delete, write_put, writer_end, writer_free, writer_init, writer_seen,
 )
 from kvnode._core.shared.codes cimport *
@@ -147,6 +147,8 @@ cdef int do_range(Exec *x, kv_slice body, kv_buf *out) except -1 nogil:
     cdef int code = decode_range(body.p, body.n, &r) or check_range(&r) or alarm_code(x, False)
     if code != CODE_OK:
         return code
+    if r.time_ms:
+        return CODE_TIME_NOT_ALLOWED
     if r.revision > x.w.revision:
         return CODE_FUTURE_REV
     if 0 < r.revision < x.w.compacted:
@@ -439,6 +441,8 @@ cdef int exec_request(Exec *x, const Request *q, uint32_t user, bint internal, k
     cdef size_t at = out.n if out != NULL else 0
     cdef int code = CODE_OK
     reset_work(&x.budget)
+    x.w.signature = Signature(
+        x.clock_ms, user if grants_on(&x.grants) else 0, q.author, kv_slice(NULL, 0))
     if grants_on(&x.grants) and not internal:
         code = grants_request(&x.grants, x.w.ops, x.w.txn, user, q.kind, q.body)
     code = code or dispatch(x, q.kind, q.body, user, out)

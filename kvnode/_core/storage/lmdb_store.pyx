@@ -46,7 +46,7 @@ cdef enum:
 
 TREE_NAMES = (
     b"meta", b"revs", b"keys", b"hist", b"sessions", b"leases", b"lease_keys", b"auth", b"blocks",
-    b"tails",
+    b"tails", b"stamps",
 )
 assert len(TREE_NAMES) == TREE_COUNT
 

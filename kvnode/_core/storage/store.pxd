@@ -35,7 +35,8 @@ cdef enum:
     TREE_AUTH = 7
     TREE_BLOCKS = 8      # the number of keys in each block of TREE_KEYS, and its changes
     TREE_TAILS = 9       # continues TREE_KEYS for long keys that start alike
-    TREE_COUNT = 10
+    TREE_STAMPS = 10     # the names of authors, and messages
+    TREE_COUNT = 11
 
 ctypedef struct kv_store:
     void *env

@@ -14,6 +14,7 @@ TREE_LEASE_KEYS: int
 TREE_AUTH: int
 TREE_BLOCKS: int
 TREE_TAILS: int
+TREE_STAMPS: int
 TREE_COUNT: int
 
 class StoreError(DiskError): ...

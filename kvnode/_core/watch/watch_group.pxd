@@ -13,13 +13,14 @@ from kvnode._core.bytes.buf cimport kv_buf, kv_slice
 from kvnode._core.http2.calls cimport Call
 
 cdef enum:
-    W_PREV = 1               # Watcher.flags; the first four change the content of a response
+    W_PREV = 1               # Watcher.flags; the first five change the content of a response
     W_NOPUT = 2
     W_NODELETE = 4
     W_FRAGMENT = 8
-    W_VARIANTS = 16          # the number of combinations of those four
-    W_PROGRESS = 16
-    W_QUIET = 32             # no event since the last tick, so the next tick sends progress
+    W_STAMPS = 16
+    W_VARIANTS = 32          # the number of combinations of those five
+    W_PROGRESS = 32
+    W_QUIET = 64             # no event since the last tick, so the next tick sends progress
 
     AT_HEAD = 0              # Watcher.state; the first two also index Node.watchers
     AT_LAG = 1
@@ -57,6 +58,7 @@ cdef struct Node:
     int kind
     uint32_t refs            # its live watchers, plus one while it is touched
     uint32_t prevs           # its watchers that want prev_kv
+    uint32_t stamps          # and those that want stamps
     WatcherList watchers[2]
     # Used by watch_slice.
     bint touched             # the current slice has events for it

@@ -54,7 +54,7 @@ from kvnode._core.mvcc.records cimport (
 from kvnode._core.storage.store cimport ST_NOTFOUND, ST_OK, TREE_REVS, kv_store
 from kvnode._core.watch.watch_group cimport (
     AT_HEAD, AT_LAG, DEAD, IN_GROUP, IN_NODE, NODE_FROM, NODE_KEY, NODE_RANGE, PARKED, W_FRAGMENT,
-    W_NODELETE, W_NOPUT, W_PREV, W_PROGRESS, W_QUIET, list_append, list_remove, xorshift,
+    W_NODELETE, W_NOPUT, W_PREV, W_PROGRESS, W_QUIET, W_STAMPS, list_append, list_remove, xorshift,
 )
 from kvnode._core.watch.watch_slice cimport NO_HIT, WORK_BYTES, Response
 
@@ -190,6 +190,7 @@ cdef class WatchHub:
         w.start = q.start_revision
         w.first = w.start or self.revision + 1
         w.flags = ((W_PREV if q.prev_kv else 0) | (W_FRAGMENT if q.fragment else 0)
+                   | (W_STAMPS if q.stamps else 0)
                    | (W_NOPUT if q.filters & FILTER_NOPUT else 0)
                    | (W_NODELETE if q.filters & FILTER_NODELETE else 0)
                    | (W_PROGRESS | W_QUIET if q.progress_notify else 0))
@@ -198,6 +199,8 @@ cdef class WatchHub:
         self.calls.charge(s.call, WATCHER_BYTES + w.node.key.n + w.node.end.n)
         if q.prev_kv:
             w.node.prevs += 1
+        if q.stamps:
+            w.node.stamps += 1
         s.alive += 1
         self.watchers += 1
         s.start_max = max(s.start_max, w.start)
@@ -217,6 +220,8 @@ cdef class WatchHub:
         self.calls.charge(w.stream.call, -(WATCHER_BYTES + interest_bytes))
         if w.flags & W_PREV:
             w.node.prevs -= 1
+        if w.flags & W_STAMPS:
+            w.node.stamps -= 1
         self.index.release(w.node)
         w.stream.alive -= 1
         self.watchers -= 1
@@ -416,7 +421,7 @@ cdef class WatchHub:
         cdef Record rec
         cdef kv_slice key
         cdef size_t before = self.slice.bytes.n
-        cdef bint wanted = False, prevs = False
+        cdef bint wanted = False, prevs = False, stamps = False
         cdef int rc = decode_record(val, <uint64_t> main, sub, &rec)
         if rc == REC_OK:
             rc = key_of_kv(rec.kv, &key)
@@ -428,9 +433,10 @@ cdef class WatchHub:
             if node.watchers[self.side].n:
                 wanted = True
                 prevs = prevs or node.prevs != 0
+                stamps = stamps or node.stamps != 0
                 self.slice.touch(node)
         if wanted:
-            rc = self.slice.add(&self.reader.store.ops, self.reader.txn, &rec, prevs,
+            rc = self.slice.add(&self.reader.store.ops, self.reader.txn, &rec, prevs, stamps,
                                 self.compacted)
         spent[0] += self.index.found.size() + (self.slice.bytes.n - before) // WORK_BYTES
         return rc

@@ -23,8 +23,7 @@ cdef struct Span:
 cdef struct Event:
     int64_t main
     bint deleted
-    Span plain
-    Span with_prev           # equals `plain` if there is no prev_kv
+    Span encoded[2][2]       # by whether it has stamps, and whether it has prev_kv if there is one
 
 cdef struct Hit:
     uint32_t event
@@ -47,11 +46,14 @@ cdef class Slice:
     cdef kv_buf bytes
     cdef kv_buf scratch
     cdef kv_buf scratch_prev
+    cdef kv_buf stamped
     cdef size_t fragment_bytes
 
     cdef int touch(self, Node *node) except -1 nogil
-    cdef int add(self, const kv_store *ops, void *txn, Record *rec, bint prevs,
+    cdef int add(self, const kv_store *ops, void *txn, Record *rec, bint prevs, bint stamps,
                  int64_t compacted) except? -1 nogil
+    cdef int encode_stamped(self, const kv_store *ops, void *txn, const Record *rec,
+                            const Record *before, Event *event) noexcept nogil
     cdef uint32_t first_hit(self, const Node *node, int64_t since, uint64_t *spent) noexcept
     cdef Response *response(self, uint32_t hit, uint8_t flags, size_t head_n,
                             uint64_t *spent) except NULL

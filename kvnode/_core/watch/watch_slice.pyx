@@ -16,11 +16,16 @@ Invariants:
 
 from libc.string cimport memcpy
 
-from kvnode._core.bytes.buf cimport kv_buf_free, kv_buf_trim
+from kvnode._core.bytes.buf cimport kv_buf_clear, kv_buf_free, kv_buf_trim, kv_put_bytes
 from kvnode._core.codec.watch_messages cimport put_watch_event
 from kvnode._core.http2.calls cimport shared_drop, shared_new
-from kvnode._core.mvcc.records cimport REC_NONE, REC_OK, REC_TOMBSTONE, finish_record, read_head
-from kvnode._core.watch.watch_group cimport W_FRAGMENT, W_NODELETE, W_NOPUT, W_PREV, W_VARIANTS
+from kvnode._core.mvcc.records cimport (
+    REC_NOMEM, REC_NONE, REC_OK, REC_TOMBSTONE, finish_record, read_head,
+)
+from kvnode._core.mvcc.stamps cimport append_stamp
+from kvnode._core.watch.watch_group cimport (
+    W_FRAGMENT, W_NODELETE, W_NOPUT, W_PREV, W_STAMPS, W_VARIANTS,
+)
 
 cdef enum:
     BYTES_KEPT = 1 << 20     # larger buffers are freed between slices
@@ -34,10 +39,31 @@ cdef void clear_response(Response *r) noexcept:
     r.cached = False
 
 
-cdef Span encode_event(kv_buf *out, bint deleted, kv_slice kv, kv_slice prev) noexcept nogil:
+cdef void encode_event(kv_buf *out, bint deleted, kv_slice kv, kv_slice prev,
+                       Span *spans) noexcept nogil:
+    """Encodes spans[0] without prev_kv, and spans[1] with it unless `prev` is empty."""
     cdef size_t at = out.n
-    put_watch_event(out, deleted, kv, prev)
-    return Span(at, out.n - at)
+    put_watch_event(out, deleted, kv, kv_slice(NULL, 0))
+    spans[0] = spans[1] = Span(at, out.n - at)
+    if prev.n:
+        at = out.n
+        put_watch_event(out, deleted, kv, prev)
+        spans[1] = Span(at, out.n - at)
+
+
+cdef int read_before(const kv_store *ops, void *txn, const Record *rec, Record *before,
+                     kv_buf *scratch, bint *found) noexcept nogil:
+    """Reads the record of prev_kv, if there is one. It skips changes in the same revision."""
+    cdef int rc = REC_OK
+    before[0] = rec[0]
+    while rc == REC_OK and before.main == rec.main:
+        if before.prev_main == 0:
+            return REC_OK
+        rc = read_head(ops, txn, before.prev_main, before.prev_sub, before)
+    if rc != REC_OK:
+        return REC_OK if rc == REC_NONE else rc       # a tombstone that was freed
+    found[0] = not before.flags & REC_TOMBSTONE
+    return finish_record(ops, txn, before, scratch) if found[0] else REC_OK
 
 
 cdef class Slice:
@@ -53,6 +79,7 @@ cdef class Slice:
         kv_buf_free(&self.bytes)
         kv_buf_free(&self.scratch)
         kv_buf_free(&self.scratch_prev)
+        kv_buf_free(&self.stamped)
 
     cdef void clear(self, Index index) noexcept:
         """Empties the slice and releases its nodes."""
@@ -73,43 +100,47 @@ cdef class Slice:
         kv_buf_trim(&self.bytes, BYTES_KEPT)
         kv_buf_trim(&self.scratch, BYTES_KEPT)
         kv_buf_trim(&self.scratch_prev, BYTES_KEPT)
+        kv_buf_trim(&self.stamped, BYTES_KEPT)
 
     # --- reading --------------------------------------------------------------------------------
 
-    cdef int add(self, const kv_store *ops, void *txn, Record *rec, bint prevs,
+    cdef int add(self, const kv_store *ops, void *txn, Record *rec, bint prevs, bint stamps,
                  int64_t compacted) except? -1 nogil:
-        """Adds a record as an event, and with `prevs` a version with prev_kv. Returns REC_*."""
+        """Adds a record as an event, also with prev_kv or stamps if wanted. Returns REC_*."""
         cdef Record before
-        cdef bint deleted = (rec.flags & REC_TOMBSTONE) != 0
+        cdef Event event
+        cdef bint has_prev = False
         cdef int rc = finish_record(ops, txn, rec, &self.scratch)
+        if rc == REC_OK and prevs and <int64_t> rec.main - 1 >= compacted:
+            rc = read_before(ops, txn, rec, &before, &self.scratch_prev, &has_prev)
         if rc != REC_OK:
             return rc
-        cdef Span plain = encode_event(&self.bytes, deleted, rec.kv, kv_slice(NULL, 0))
-        self.events.push_back(Event(rec.main, deleted, plain, plain))
-        cdef Event *event = &self.events.back()
-        if not prevs or <int64_t> rec.main - 1 < compacted:
-            return REC_OK
-        # Skip earlier changes to the key in the same revision (invariant 2).
-        before.main = rec.prev_main
-        before.sub = rec.prev_sub
-        while True:
-            if before.main == 0:
-                return REC_OK
-            rc = read_head(ops, txn, before.main, before.sub, &before)
-            if rc == REC_NONE:
-                return REC_OK             # a tombstone that was freed
-            if rc != REC_OK:
-                return rc
-            if before.main < rec.main:
-                break
-            before.main = before.prev_main
-            before.sub = before.prev_sub
-        if before.flags & REC_TOMBSTONE:
-            return REC_OK
-        rc = finish_record(ops, txn, &before, &self.scratch_prev)
-        if rc == REC_OK:
-            event.with_prev = encode_event(&self.bytes, deleted, rec.kv, before.kv)
+        event.main = rec.main
+        event.deleted = (rec.flags & REC_TOMBSTONE) != 0
+        encode_event(&self.bytes, event.deleted, rec.kv,
+                     before.kv if has_prev else kv_slice(NULL, 0), event.encoded[0])
+        event.encoded[1] = event.encoded[0]
+        if stamps:
+            rc = self.encode_stamped(ops, txn, rec, &before if has_prev else NULL, &event)
+        self.events.push_back(event)
         return rc
+
+    cdef int encode_stamped(self, const kv_store *ops, void *txn, const Record *rec,
+                            const Record *before, Event *event) noexcept nogil:
+        """Encodes the event with stamps. `before` may be NULL."""
+        cdef kv_buf *both = &self.stamped
+        kv_buf_clear(both)
+        kv_put_bytes(both, rec.kv.p, rec.kv.n)
+        cdef int rc = append_stamp(ops, txn, rec, both)
+        cdef size_t n = both.n
+        if rc == REC_OK and before != NULL:
+            kv_put_bytes(both, before.kv.p, before.kv.n)
+            rc = append_stamp(ops, txn, before, both)
+        if rc != REC_OK or both.err:
+            return rc or REC_NOMEM
+        encode_event(&self.bytes, event.deleted, kv_slice(both.p, n),
+                     kv_slice(both.p + n, both.n - n), event.encoded[1])
+        return REC_OK
 
     cdef int touch(self, Node *node) except -1 nogil:
         """Records that the next event to be added matches this node."""
@@ -157,7 +188,7 @@ cdef class Slice:
         while hit != NO_HIT:
             e = &self.events[self.hits[hit].event]
             if not flags & (W_NODELETE if e.deleted else W_NOPUT):
-                self.selected.push_back(e.with_prev if flags & W_PREV else e.plain)
+                self.selected.push_back(e.encoded[flags & W_STAMPS != 0][flags & W_PREV != 0])
                 total += self.selected.back().n
             hit = self.hits[hit].next
         r.events = self.selected.size()

@@ -39,7 +39,8 @@ from kvnode.api.http.asgi import (
 from kvnode.api.http.json_gateway import body_bytes_max, body_too_large
 from kvnode.api.http.site import Site
 from kvnode.base import limits
-from kvnode.base.peer_certificate import named_user
+from kvnode.base.authors import author_of
+from kvnode.base.peer_certificate import common_name, named_user
 
 log = logging.getLogger("gateway")
 
@@ -63,10 +64,12 @@ class Connection(asyncio.Protocol):
         self.connections = connections
         self.body_bytes_max = body_bytes_max(site.config)
         self.scheme = "https" if transport.get_extra_info("sslcontext") else "http"
-        self.user = named_user(site.config.client_cert_auth, transport.get_extra_info("peercert"))
+        certificate = transport.get_extra_info("peercert")
+        self.user = named_user(site.config.client_cert_auth, certificate)
         self.peer = transport.get_extra_info("peername")
         cost = limits.CONNECTION_BYTES if self.scheme == "http" else limits.TLS_CONNECTION_BYTES
         self.holder = Holder(site.accounts, transport.abort, cost)
+        self.holder.author = author_of(self.peer, common_name(certificate))
         self.buffered = 0
         """The bytes that have arrived since the application last took any."""
         self.reader = h11.Connection(h11.SERVER, limits.HTTP_HEADER_BYTES_MAX)

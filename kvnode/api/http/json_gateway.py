@@ -67,6 +67,7 @@ _GROUPS = (
     ("auth/role", "etcdserverpb.Auth", "Role"),
     ("lock", "v3lockpb.Lock", ""),
     ("election", "v3electionpb.Election", ""),
+    ("history", "kvnodepb.History", ""),
 )
 """(folder, service, prefix): the service's method PrefixName is served at /v3/folder/name."""
 _IRREGULAR = {
@@ -306,7 +307,7 @@ class JsonCall:
         """Return the response of a unary call. Raises Refused or DisconnectedError."""
         if self.rpc.name not in WAITING:
             return await invoke(self.site, self.rpc.path, request, self.metadata, self.timeout,
-                                peer=self.scope["client"])
+                                peer=self.scope["client"], author=self.holder.author)
         responses: asyncio.Queue[bytes] = asyncio.Queue()
         await self.relay(only(request), responses.put)
         if responses.empty():
@@ -395,7 +396,8 @@ class JsonCall:
         self, requests: AsyncIterator[bytes], on_response: Callable[[bytes], Awaitable[None]]
     ) -> None:
         """Run a streaming call until it ends or the client disconnects. Raises Refused."""
-        call = AsyncCall(self.site, self.rpc.path, self.metadata, 0, limits.HTTP_QUEUE_BYTES)
+        call = AsyncCall(self.site, self.rpc.path, self.metadata, 0, limits.HTTP_QUEUE_BYTES,
+                         author=self.holder.author)
         reader = asyncio.create_task(self.forward(requests, call))
         reader.add_done_callback(lambda _: call.interrupt())
         try:

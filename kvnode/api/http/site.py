@@ -67,7 +67,7 @@ class AsyncCall:
 
     def __init__(
         self, caller: Caller, path: str, metadata: dict[str, str] | None = None, user: int = 0,
-        queue_bytes: float = math.inf, peer: Peer = None,
+        queue_bytes: float = math.inf, peer: Peer = None, author: bytes = b"",
     ) -> None:
         self.request_turn = caller.request_turn
         self.queue_bytes = queue_bytes
@@ -76,7 +76,8 @@ class AsyncCall:
         self.paused = self.interrupted = False
         self.status: tuple[Grpc, str] | None = None
         self.changed = asyncio.Event()
-        self.call = caller.open_local(path, self._on_message, self._on_end, metadata, user, peer)
+        self.call = caller.open_local(
+            path, self._on_message, self._on_end, metadata, user, peer, author)
         self.request_turn()
 
     def _on_message(self, message: bytes) -> None:
@@ -130,12 +131,12 @@ class AsyncCall:
 
 async def invoke(
     caller: Caller, path: str, request: bytes, metadata: dict[str, str] | None = None,
-    timeout: float | None = None, user: int = 0, peer: Peer = None,
+    timeout: float | None = None, user: int = 0, peer: Peer = None, author: bytes = b"",
 ) -> bytes:
     """Call a unary RPC and return its response. Raises Refused, also after `timeout` seconds."""
     if timeout is not None and timeout < TIMEOUT_SECONDS_MIN:
         raise Refused(Grpc.DEADLINE_EXCEEDED, DEADLINE)
-    with closing(AsyncCall(caller, path, metadata, user, peer=peer)) as call:
+    with closing(AsyncCall(caller, path, metadata, user, peer=peer, author=author)) as call:
         call.send(request)
         call.half_close()
         try:

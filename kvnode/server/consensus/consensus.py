@@ -108,7 +108,8 @@ class Consensus:
         self.membership = Membership(
             start, loop, node, server, self.gateways, members, self.starts, self.exit
         )
-        self.entries = EntryPath(node, wal, applier, counters, loop, members.send_message)
+        self.entries = EntryPath(
+            node, wal, applier, counters, loop, members.send_message, outside.wall_us)
         members.handlers[PeerFrame.MESSAGE] = self.on_raft_message
         self.integrity = Integrity(
             start.member, loop, node, members, applier, self.proposals, self.handover,

@@ -46,11 +46,12 @@ class EntryPath:
     """Moves entries between Raft, the log, the applier and the other members.
 
     `send_to(member, payload, urgent)` sends an encoded message, and returns False if it is dropped.
+    `wall_us()` is the clock that a leader stamps its entries with.
     """
 
     def __init__(
         self, node: Node, wal: Log, applier: ApplierLink, counters: SharedCounters, loop: Loop,
-        send_to: Callable[[int, bytes, bool], bool],
+        send_to: Callable[[int, bytes, bool], bool], wall_us: Callable[[], int],
     ) -> None:
         self._node = node
         self._wal = wal
@@ -58,6 +59,7 @@ class EntryPath:
         self._counters = counters
         self._loop = loop
         self._send_to = send_to
+        self._wall_us = wall_us
         # The Readies that are being written, with the log's ticket and the start in microseconds.
         self.in_flight: list[tuple[Ready, int, int]] = []
         self.durable_number = 0                     # of the last Ready that has been synced
@@ -79,7 +81,7 @@ class EntryPath:
         if not self._wal.reserve_space(size):
             return proposals.take(len(batches))
         try:
-            self._node.propose(merge(batches))
+            self._node.propose(merge(batches, self._wall_us() // 1000))
         except ProposalRefusedError:
             return []
         if armed:

@@ -12,7 +12,7 @@ from collections.abc import Callable
 from pathlib import Path
 
 from kvnode._core.storage.layered_store import LayeredStore
-from kvnode.base.clock import random_u64
+from kvnode.base.clock import random_u64, wall_us
 from kvnode.base.errors import CorruptionError
 from kvnode.base.ids import Index, MemberID, Term
 from kvnode.base.limits import MIB
@@ -72,12 +72,13 @@ class LogReader:
 
 
 class Outside:
-    """The disks, peer sockets and randomness that consensus uses. The simulator replaces them."""
+    """The disks, sockets, clock and randomness that consensus uses. The simulator replaces them."""
 
     def __init__(self, start: Start) -> None:
         self.start = start
         self.disk: Disk = RealDisk()          # of the log
         self.random = random.Random(random_u64())
+        self.wall_us = wall_us
 
     def space(self) -> DiskSpace:
         """Return the monitor of free space on the log's disk."""

@@ -28,8 +28,9 @@ from kvnode._core.admission.memory_accounts import Holder
 from kvnode._core.http2.connection import Connection, Http2
 from kvnode._core.shared.connection_errors import log
 from kvnode.api.calls import spawn
+from kvnode.base.authors import author_of
 from kvnode.base.limits import CONNECTION_BYTES, TLS_CONNECTION_BYTES
-from kvnode.base.peer_certificate import named_user
+from kvnode.base.peer_certificate import common_name, named_user
 from kvnode.base.ports import has_tls
 from kvnode.server.gateway.turns import QUIET_SECONDS, seconds_to_next
 
@@ -139,8 +140,9 @@ class ProtocolSniffer(asyncio.BufferedProtocol):
         transport.set_write_buffer_limits(WRITE_HIGH, WRITE_LOW)
         tls, certificate = port.certificates, transport.get_extra_info("peercert")
         user = named_user(tls.options.cert_auth, certificate) if tls else ""
+        peer = transport.get_extra_info("peername")
         connection = Connection(listener.http2, transport, web=bool(tls), name=user.encode(),
-                                peer=transport.get_extra_info("peername"))
+                                peer=peer, author=author_of(peer, common_name(certificate)))
         transport.set_protocol(connection)
         connection.received(self.first)
 

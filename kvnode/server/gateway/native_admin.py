@@ -22,6 +22,7 @@ from kvnode._core.gateway.native_connections import NativeConnections
 from kvnode._core.shared.connection_errors import guarded
 from kvnode._core.shared.counters import QUARANTINE
 from kvnode.api.routes import NATIVE_HANDLERS, serve_native
+from kvnode.base.authors import author_of
 from kvnode.base.clock import random_u64
 from kvnode.base.codes import NEEDS, REQUESTS, USER_INVALID, USER_NOBODY, USER_OLD, Code, Kind, Need
 from kvnode.base.limits import SESSION_WINDOW
@@ -72,6 +73,7 @@ class Handshake:
         return _guarded(self.conns, self.conn, self.generation, step)
 
     def start(self, body: bytes) -> None:
+        self.peer = _peer_of(self.conns, self.conn, self.generation)
         try:
             self.hello = hello = kvnodepb.Hello.FromString(body)
         except DecodeError:
@@ -86,7 +88,6 @@ class Handshake:
             # The client can request the status. For anything else it must log in again later.
             self.find_session(USER_INVALID)
         else:
-            self.peer = _peer_of(self.conns, self.conn, self.generation)
             self.member.barrier(self.guarded(self.log_in))
 
     def log_in(self, code: int) -> None:
@@ -171,7 +172,8 @@ class Handshake:
             token=self.token,
         ).SerializeToString()
         self.conns.accept_hello(
-            self.conn, self.generation, session, self.user, self.login, credit, body
+            self.conn, self.generation, session, self.user, self.login, credit, body,
+            author_of(self.peer),
         )
 
 

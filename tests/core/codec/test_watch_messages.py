@@ -29,6 +29,7 @@ def random_request(rng: random.Random) -> rpc_pb2.WatchRequest:
         start_revision=rng.choice(INT64), progress_notify=rng.random() < 0.5,
         filters=rng.choices(FILTERS, k=rng.randrange(4)),
         prev_kv=rng.random() < 0.5, watch_id=rng.choice(INT64), fragment=rng.random() < 0.5,
+        stamps=rng.random() < 0.5,
     )
     return rpc_pb2.WatchRequest(create_request=create)
 

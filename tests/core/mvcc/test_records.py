@@ -35,7 +35,8 @@ def test_the_documented_example() -> None:
         ((key, value),) = entries(txn)
         assert key == bytes.fromhex("0000000000000002 00000000 00000000")
         assert value == bytes.fromhex(
-            "dbac7711 01 00 01 00 0000000000000000 00000000 0c0000000a0161 1002 1802 2001 2a0131"
+            "2b22c886 01 00 01 00 0000000000000000 00000000 0c000000 0000000000000000 00000000"
+            "0a0161 1002 1802 2001 2a0131"
         )
 
 
@@ -57,7 +58,7 @@ def test_encoding_matches_the_reference(size: int, key_size: int) -> None:
 def test_every_size_around_the_ends_of_chunks() -> None:
     data = noise(70_000)
     with MemStore().begin_write() as txn:
-        for end in (1990, 2580, 4056, 4056 + 630, 4056 + 2580, 8152, 65496):
+        for end in (1978, 2568, 4044, 4044 + 618, 4044 + 2568, 8140, 65484):
             for size in range(end - 60, end + 30):
                 key = b"%d" % size
                 key_index.write(txn, size, 0, key, data[:size])
@@ -147,7 +148,7 @@ def with_crc(body: bytes) -> bytes:
     [
         {"version": 2},
         {"flags": 4},
-        {"flags": 2},
+        {"flags": 128},
         {"depth": 64},
         {"zero": 1},
         {"prev": (9, 0)},  # points to itself, so walking the history would never end
@@ -161,7 +162,7 @@ def test_invalid_header_with_a_valid_crc_is_corrupt(change: dict) -> None:
     for change_now, fails in (({}, False), (change, True)):
         f = {**fields, **change_now}
         body = struct.pack(
-            "<BBBBQII", f["version"], f["flags"], f["depth"], f["zero"], *f["prev"], f["size"]
+            "<BBBBQII12x", f["version"], f["flags"], f["depth"], f["zero"], *f["prev"], f["size"]
         )
         if fails:
             with pytest.raises(CorruptionError):

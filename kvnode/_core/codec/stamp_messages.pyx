@@ -1,0 +1,103 @@
+"""Decodes, checks and encodes mvccpb.Stamp. The rules of kv_messages.pyx apply.
+
+Callers: publication.pyx, mvcc/stamps and its readers, and etcd_files.
+
+    Stamp   time_ms=1 author=2 kind=3 message=4
+
+    c23e 08  0805 1202616c 1801       the field KeyValue.stamp: at 5 ms, by the user "al"
+
+Invariant: the texts of a stored stamp are UTF-8. Otherwise protobuf libraries would refuse every
+response that contains it.
+"""
+
+from libc.stdint cimport uint8_t, uint32_t
+from libc.string cimport memset
+
+from kvnode._core.bytes.buf cimport kv_put_varint
+from kvnode._core.bytes.protobuf_fields cimport (
+    Fields, bytes_field_size, decode_status, fields_of, int_field_size, next_field, put_bytes_field,
+    put_int_field, read_bytes, read_enum, read_int,
+)
+from kvnode._core.shared.codes cimport CODE_MALFORMED, CODE_MESSAGE_TOO_LONG, CODE_OK
+
+from kvnode.base.limits import MESSAGE_BYTES_MAX, NAME_BYTES_MAX
+
+cdef enum:
+    FIELD_STAMP = 1000
+
+assert NAME_BYTES_MAX == AUTHOR_NAME_BYTES_MAX
+cdef size_t message_bytes_max = MESSAGE_BYTES_MAX
+cdef uint32_t[4] LOWEST_LETTER = [0, 0x80, 0x800, 0x10000]      # by its number of further bytes
+
+
+cdef bint is_utf8(kv_slice text) noexcept nogil:
+    cdef size_t at = 0, more, i
+    cdef uint32_t letter
+    cdef uint8_t lead
+    while at < text.n:
+        lead = text.p[at]
+        at += 1
+        if lead < 0x80:
+            continue
+        more = 1 + (lead >= 0xE0) + (lead >= 0xF0)
+        if not 0xC0 <= lead < 0xF8 or more > text.n - at:
+            return False
+        letter = lead & (0x3F >> more)
+        for i in range(at, at + more):
+            if text.p[i] & 0xC0 != 0x80:
+                return False
+            letter = letter << 6 | text.p[i] & 0x3F
+        if not LOWEST_LETTER[more] <= letter <= 0x10FFFF or 0xD800 <= letter <= 0xDFFF:
+            return False
+        at += more
+    return True
+
+
+cdef bint is_author(int32_t kind, kv_slice name) noexcept nogil:
+    if kind == AUTHOR_UNKNOWN or kind == AUTHOR_EXPIRY:
+        return name.n == 0
+    return (AUTHOR_UNKNOWN < kind < AUTHOR_EXPIRY and 0 < name.n <= AUTHOR_NAME_BYTES_MAX
+            and is_utf8(name))
+
+
+cdef int check_message(kv_slice message) noexcept nogil:
+    if message.n > message_bytes_max:
+        return CODE_MESSAGE_TOO_LONG
+    return CODE_OK if is_utf8(message) else CODE_MALFORMED
+
+
+cdef kv_slice stamp_of_kv(kv_slice kv) noexcept nogil:
+    cdef Fields f = fields_of(kv.p, kv.n)
+    cdef kv_slice stamp = kv_slice(NULL, 0)
+    while next_field(&f):
+        read_bytes(&f, FIELD_STAMP, &stamp)
+    return stamp
+
+
+cdef int decode_stamp(kv_slice body, StampMessage *out) noexcept nogil:
+    cdef Fields f = fields_of(body.p, body.n)
+    memset(out, 0, sizeof(StampMessage))
+    while next_field(&f):
+        read_int(&f, 1, &out.time_ms)
+        read_bytes(&f, 2, &out.author)
+        read_enum(&f, 3, &out.kind)
+        read_bytes(&f, 4, &out.message)
+    if out.time_ms < 0 or not is_author(out.kind, out.author):
+        return CODE_MALFORMED
+    return decode_status(&f) or check_message(out.message)
+
+
+cdef void put_stamp(kv_buf *b, const StampMessage *s) noexcept nogil:
+    put_int_field(b, 0x08, s.time_ms)
+    put_bytes_field(b, 0x12, s.author)
+    put_int_field(b, 0x18, s.kind)
+    put_bytes_field(b, 0x22, s.message)
+
+
+cdef void put_stamp_field(kv_buf *b, const StampMessage *s) noexcept nogil:
+    cdef size_t n = (int_field_size(s.time_ms) + bytes_field_size(s.author.n)
+                     + int_field_size(s.kind) + bytes_field_size(s.message.n))
+    if n:
+        kv_put_varint(b, FIELD_STAMP << 3 | 2)
+        kv_put_varint(b, n)
+        put_stamp(b, s)

@@ -1,0 +1,259 @@
+"""Stores the texts of stamps in TREE_STAMPS: the names of authors, and messages.
+
+A record holds only its time, its author's number, and whether it has a message (records.pyx). The
+writer and the importer add texts, freeing releases messages, and reads that ask for stamps look
+them up.
+
+An author's number is kind << 24 | ordinal, and ordinals count from 1 for each kind. Ordinal 0 has
+no stored name. It stands for an unknown author, an expiry, or "other" once a kind is full.
+
+Each value starts with a u32 CRC-32C of the key and the rest of the value:
+
+    "a" u32 number BE       the name
+    "c" u8 kind             u32 the last ordinal
+    "n" u8 kind, name       u32 number
+    "m" u64 revision BE     the message
+    "r" u64 revision BE     u32 how many records of the revision are still stored
+
+Invariants:
+1. Names are never deleted, so a deleted user stays readable. Numbers depend only on the log.
+2. A message exists exactly as long as a record of its revision does. So what a read returns does
+   not depend on freeing, and compacted messages take no space.
+"""
+
+from libc.string cimport memcmp, memcpy
+
+from kvnode._core.bytes.buf cimport (
+    kv_load_be64, kv_load_u32, kv_store_be32, kv_store_be64, kv_store_u32,
+)
+from kvnode._core.bytes.crc cimport kv_crc32c, kv_crc_init
+from kvnode._core.codec.stamp_messages cimport (
+    AUTHOR_EXPIRY, AUTHOR_UNKNOWN, AUTHOR_USER, is_author, put_stamp_field,
+)
+from kvnode._core.mvcc.records cimport (
+    REC_CORRUPT, REC_KEY_BYTES, REC_NONE, REC_OK, record_key, required,
+)
+from kvnode._core.storage.store cimport (
+    ST_KEY_MAX, TREE_AUTH, TREE_REVS, TREE_STAMPS, Scan, scan_close, scan_next, scan_range,
+)
+
+from kvnode.base.limits import AUTHORS_MAX, MESSAGE_BYTES_MAX
+
+kv_crc_init()
+
+cdef enum:
+    CRC_BYTES = 4
+    VALUE_BYTES_MAX = 1024
+    KIND_SHIFT = 24
+    ORDINAL_MAX = (1 << KIND_SHIFT) - 1
+    BY_USER_NUMBER = 255      # the kind of a recent author whose name is a user's number
+
+assert MESSAGE_BYTES_MAX <= VALUE_BYTES_MAX
+cdef uint32_t authors_max = AUTHORS_MAX
+
+
+# --- entries --------------------------------------------------------------------------------------
+
+cdef kv_slice number_key(uint8_t *space, uint8_t prefix, uint32_t number) noexcept nogil:
+    space[0] = prefix
+    kv_store_be32(space + 1, number)
+    return kv_slice(space, 5)
+
+
+cdef kv_slice revision_key(uint8_t *space, uint8_t prefix, uint64_t revision) noexcept nogil:
+    space[0] = prefix
+    kv_store_be64(space + 1, revision)
+    return kv_slice(space, 9)
+
+
+cdef kv_slice name_key(uint8_t *space, uint8_t prefix, uint8_t kind, kv_slice name) noexcept nogil:
+    space[0] = prefix
+    space[1] = kind
+    if name.n:
+        memcpy(space + 2, name.p, name.n)
+    return kv_slice(space, 2 + name.n)
+
+
+cdef inline uint32_t checksum(kv_slice key, kv_slice value) noexcept nogil:
+    return kv_crc32c(kv_crc32c(0, key.p, key.n), value.p, value.n)
+
+
+cdef int put_entry(const kv_store *ops, void *txn, kv_slice key, kv_slice value) noexcept nogil:
+    cdef uint8_t space[CRC_BYTES + VALUE_BYTES_MAX]
+    kv_store_u32(space, checksum(key, value))
+    memcpy(space + CRC_BYTES, value.p, value.n)
+    return ops.put(txn, TREE_STAMPS, key, kv_slice(&space[0], CRC_BYTES + value.n))
+
+
+cdef int open_entry(kv_slice key, kv_slice stored, kv_slice *value) noexcept nogil:
+    if stored.n <= CRC_BYTES:
+        return REC_CORRUPT
+    value[0] = kv_slice(stored.p + CRC_BYTES, stored.n - CRC_BYTES)
+    return REC_OK if kv_load_u32(stored.p) == checksum(key, value[0]) else REC_CORRUPT
+
+
+cdef int get_entry(const kv_store *ops, void *txn, kv_slice key, kv_slice *value) noexcept nogil:
+    cdef kv_slice stored
+    return ops.get(txn, TREE_STAMPS, key, &stored) or open_entry(key, stored, value)
+
+
+cdef int put_number(const kv_store *ops, void *txn, kv_slice key, uint32_t number) noexcept nogil:
+    return put_entry(ops, txn, key, kv_slice(<const uint8_t *>&number, 4))
+
+
+cdef int get_number(const kv_store *ops, void *txn, kv_slice key, uint32_t *number) noexcept nogil:
+    """A missing entry counts as 0."""
+    cdef kv_slice value
+    cdef int rc = get_entry(ops, txn, key, &value)
+    number[0] = 0
+    if rc != REC_OK:
+        return REC_OK if rc == REC_NONE else rc
+    if value.n != 4:
+        return REC_CORRUPT
+    number[0] = kv_load_u32(value.p)
+    return REC_OK
+
+
+# --- authors --------------------------------------------------------------------------------------
+
+cdef int store_author(const kv_store *ops, void *txn, int32_t kind, kv_slice name,
+                      uint32_t *number) noexcept nogil:
+    """number_author without the recent authors."""
+    cdef uint8_t space[ST_KEY_MAX]
+    cdef uint8_t other[5]
+    cdef uint32_t last
+    number[0] = 0
+    if not is_author(kind, name):
+        return REC_OK
+    if name.n == 0:
+        number[0] = kind << KIND_SHIFT
+        return REC_OK
+    cdef kv_slice key = name_key(space, c"n", kind, name)
+    cdef kv_slice count_key = name_key(other, c"c", kind, kv_slice(NULL, 0))
+    cdef int rc = get_number(ops, txn, key, number)
+    if rc != REC_OK or number[0]:
+        return rc
+    number[0] = kind << KIND_SHIFT
+    rc = get_number(ops, txn, count_key, &last)
+    if rc != REC_OK or last >= (ORDINAL_MAX if kind == AUTHOR_USER else authors_max):
+        return rc
+    number[0] |= last + 1
+    # `name` may point into the store, so its copy in the key is used from here on.
+    return (put_number(ops, txn, count_key, last + 1) or put_number(ops, txn, key, number[0])
+            or put_entry(ops, txn, number_key(other, c"a", number[0]), kv_slice(key.p + 2, name.n)))
+
+
+cdef inline RecentAuthor *recent_slot(Authors *a, kv_slice name) noexcept nogil:
+    return &a.recent[kv_crc32c(0, name.p, name.n) % RECENT_AUTHORS]
+
+
+cdef inline bint recall(const RecentAuthor *slot, int32_t kind, kv_slice name,
+                        uint32_t *number) noexcept nogil:
+    number[0] = slot.number
+    return slot.kind == kind and slot.name_bytes == name.n and not memcmp(slot.name, name.p, name.n)
+
+
+cdef void remember(RecentAuthor *slot, int32_t kind, kv_slice name, uint32_t number) noexcept nogil:
+    if name.n <= RECENT_NAME_BYTES_MAX:
+        slot.number = number
+        slot.kind = kind
+        slot.name_bytes = name.n
+        memcpy(slot.name, name.p, name.n)
+
+
+cdef int number_author(Authors *a, const kv_store *ops, void *txn, int32_t kind, kv_slice name,
+                       uint32_t *number) noexcept nogil:
+    if name.n == 0 or kind == BY_USER_NUMBER:
+        return store_author(ops, txn, kind, name, number)
+    cdef RecentAuthor *slot = recent_slot(a, name)
+    if recall(slot, kind, name, number):
+        return REC_OK
+    cdef int rc = store_author(ops, txn, kind, name, number)
+    if rc == REC_OK:
+        remember(slot, kind, name, number[0])
+    return rc
+
+
+cdef int number_user(Authors *a, const kv_store *ops, void *txn, uint32_t user,
+                     uint32_t *number) noexcept nogil:
+    cdef uint8_t space[5]
+    cdef kv_slice record, key = number_key(space, c"n", user)
+    cdef RecentAuthor *slot = recent_slot(a, key)
+    if recall(slot, BY_USER_NUMBER, key, number):       # a user's number is never reused
+        return REC_OK
+    cdef int rc = ops.get(txn, TREE_AUTH, key, &record)
+    if rc == REC_OK and record.n < 4:
+        return REC_CORRUPT
+    rc = rc or store_author(ops, txn, AUTHOR_USER, kv_slice(record.p + 4, record.n - 4), number)
+    if rc == REC_OK:
+        remember(slot, BY_USER_NUMBER, key, number[0])
+    return rc
+
+
+# --- messages -------------------------------------------------------------------------------------
+
+cdef int hold_message(const kv_store *ops, void *txn, uint64_t revision, kv_slice message,
+                      uint32_t records) noexcept nogil:
+    cdef uint8_t space[9]
+    cdef uint32_t held
+    cdef int rc = get_number(ops, txn, revision_key(space, c"r", revision), &held)
+    if rc == REC_OK and held == 0:
+        rc = put_entry(ops, txn, revision_key(space, c"m", revision), message)
+    return rc or put_number(ops, txn, revision_key(space, c"r", revision), held + records)
+
+
+cdef int release_message(const kv_store *ops, void *txn, uint64_t revision) noexcept nogil:
+    cdef uint8_t space[9]
+    cdef uint32_t held
+    cdef kv_slice key = revision_key(space, c"r", revision)
+    cdef int rc = get_number(ops, txn, key, &held)
+    if rc != REC_OK or held > 1:
+        return rc or put_number(ops, txn, key, held - 1)
+    return required(ops.delete(txn, TREE_STAMPS, key)
+                    or ops.delete(txn, TREE_STAMPS, revision_key(space, c"m", revision)))
+
+
+# --- reading --------------------------------------------------------------------------------------
+
+cdef int read_stamp(const kv_store *ops, void *txn, uint64_t revision, const Stamp *stamp,
+                    StampMessage *out) noexcept nogil:
+    cdef uint8_t space[9]
+    cdef int rc = REC_OK
+    out[0] = StampMessage(stamp.time_ms, kv_slice(NULL, 0), stamp.author >> KIND_SHIFT,
+                          kv_slice(NULL, 0))
+    if stamp.author & ORDINAL_MAX:
+        rc = get_entry(ops, txn, number_key(space, c"a", stamp.author), &out.author)
+    elif out.kind != AUTHOR_UNKNOWN and out.kind != AUTHOR_EXPIRY:
+        out.author = kv_slice(<const uint8_t *>b"other", 5)
+    if rc == REC_OK and stamp.has_message:
+        rc = get_entry(ops, txn, revision_key(space, c"m", revision), &out.message)
+    return required(rc)
+
+
+cdef int append_stamp(const kv_store *ops, void *txn, const Record *rec,
+                      kv_buf *out) noexcept nogil:
+    cdef StampMessage stamp
+    cdef int rc = read_stamp(ops, txn, rec.main, &rec.stamp, &stamp)
+    if rc == REC_OK:
+        put_stamp_field(out, &stamp)
+    return rc
+
+
+# --- checking -------------------------------------------------------------------------------------
+
+cdef int check_stamp_entry(const kv_store *ops, void *txn, kv_slice key,
+                           kv_slice value) noexcept nogil:
+    """Checks the CRC, and that a message has a count and a record (invariant 2)."""
+    cdef uint8_t space[9]
+    cdef uint8_t start[REC_KEY_BYTES]
+    cdef uint8_t end[REC_KEY_BYTES]
+    cdef uint32_t held
+    cdef int rc = open_entry(key, value, &value)
+    if rc != REC_OK or key.n != 9 or key.p[0] != c"m":
+        return rc
+    cdef uint64_t revision = kv_load_be64(key.p + 1)
+    cdef Scan scan = scan_range(ops, txn, TREE_REVS, record_key(start, revision, 0, 0),
+                                record_key(end, revision + 1, 0, 0))
+    cdef bint has_record = scan_next(&scan)
+    rc = scan_close(&scan) or get_number(ops, txn, revision_key(space, c"r", revision), &held)
+    return rc or (REC_OK if has_record and held else REC_CORRUPT)

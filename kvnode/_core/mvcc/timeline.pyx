@@ -1,0 +1,208 @@
+"""Gives each revision its time, and finds the revision of a time.
+
+The leader writes its clock into each entry, and the writer asks `timeline_next` for the revision's
+time. If the clock has stepped back by at most a minute, the time stands still until the clock has
+caught up. After a larger step the time follows the clock, and a new *era* starts.
+
+An era covers the times from its first revision to its last, and the newest era has no end. A time
+that two eras cover is ambiguous. Within an era, a binary search of the records finds the revision.
+Revisions without a time, which come from etcd, form eras that cover nothing.
+
+TREE_META "timeline" holds a u32 CRC-32C of the rest, then the eras as in timeline.pxd. Example: the
+clock was set back from 13:05 to 12:05 before revision 9. The times 13:00 to 13:05 are ambiguous:
+
+    (2, 13:00, 13:05) (9, 12:05, 12:10)
+
+Invariants:
+1. The timeline depends only on the log.
+2. An era counts until a compaction has passed all of it.
+3. Beyond ERAS_MAX the two oldest eras are merged. All their times are then refused as ambiguous.
+"""
+
+from libc.stdint cimport uint8_t
+from libc.stdlib cimport calloc, free
+from libc.string cimport memcpy, memmove
+
+from kvnode._core.bytes.buf cimport kv_load_u32, kv_slice, kv_store_u32
+from kvnode._core.bytes.crc cimport kv_crc32c, kv_crc_init
+from kvnode._core.mvcc.records cimport REC_CORRUPT, REC_NONE, REC_OK, Record, read_head
+from kvnode._core.shared.codes cimport (
+    CODE_CORRUPT, CODE_OK, CODE_TIME_AMBIGUOUS, CODE_TIME_TOO_OLD, CODE_UNAVAILABLE,
+)
+from kvnode._core.storage.store cimport TREE_META
+
+from kvnode.base.limits import CLOCK_STEP_MS_MAX
+
+kv_crc_init()
+
+cdef enum:
+    CRC_BYTES = 4
+    # A finder remembers the time of every 64th revision that it has read, in 2 MiB.
+    KNOWN_STRIDE = 64
+    KNOWN_SLOTS = 1 << 17
+
+cdef uint64_t step_ms_max = CLOCK_STEP_MS_MAX
+cdef kv_slice NAME = kv_slice(<const uint8_t *>b"timeline", 8)
+
+
+# --- writing --------------------------------------------------------------------------------------
+
+cdef uint64_t timeline_next(const Timeline *t, uint64_t clock_ms) noexcept nogil:
+    cdef uint64_t last = t.eras[t.count - 1].high_ms if t.count else 0
+    return last if 0 < clock_ms < last and last - clock_ms <= step_ms_max else clock_ms
+
+
+cdef inline bint is_compacted(const Timeline *t, size_t era, int64_t compacted) noexcept nogil:
+    return era + 1 < t.count and <int64_t>t.eras[era + 1].first <= compacted
+
+
+cdef void drop_oldest(Timeline *t) noexcept nogil:
+    t.count -= 1
+    memmove(&t.eras[0], &t.eras[1], t.count * sizeof(Era))
+
+
+cdef void timeline_add(Timeline *t, uint64_t revision, uint64_t time_ms,
+                       int64_t compacted) noexcept nogil:
+    cdef uint64_t last = t.eras[t.count - 1].high_ms if t.count else 0
+    if time_ms == last:
+        return
+    t.dirty = True
+    if 0 < last < time_ms:
+        t.eras[t.count - 1].high_ms = time_ms
+        return
+    while is_compacted(t, 0, compacted):
+        drop_oldest(t)
+    if t.count == ERAS_MAX:
+        t.eras[1] = Era(0, min(t.eras[0].low_ms, t.eras[1].low_ms),
+                        max(t.eras[0].high_ms, t.eras[1].high_ms))
+        drop_oldest(t)
+    t.eras[t.count] = Era(revision, time_ms, time_ms)
+    t.count += 1
+
+
+cdef int timeline_load(Timeline *t, const kv_store *ops, void *txn) noexcept nogil:
+    cdef kv_slice value
+    cdef int rc = ops.get(txn, TREE_META, NAME, &value)
+    t.count = 0
+    if rc != REC_OK:
+        return REC_OK if rc == REC_NONE else rc
+    cdef size_t n = value.n - CRC_BYTES
+    if (value.n < CRC_BYTES or n > sizeof(t.eras) or n % sizeof(Era)
+            or kv_load_u32(value.p) != kv_crc32c(0, value.p + CRC_BYTES, n)):
+        return REC_CORRUPT
+    memcpy(t.eras, value.p + CRC_BYTES, n)
+    t.count = n // sizeof(Era)
+    return REC_OK
+
+
+cdef int timeline_store(Timeline *t, const kv_store *ops, void *txn) noexcept nogil:
+    cdef uint8_t value[CRC_BYTES + ERAS_MAX * 24]
+    cdef size_t n = t.count * sizeof(Era)
+    if not t.dirty:
+        return REC_OK
+    t.dirty = False
+    kv_store_u32(value, kv_crc32c(0, t.eras, n))
+    memcpy(value + CRC_BYTES, t.eras, n)
+    return ops.put(txn, TREE_META, NAME, kv_slice(&value[0], CRC_BYTES + n))
+
+
+# --- reading --------------------------------------------------------------------------------------
+
+cdef inline bint covers(const Timeline *t, size_t era, uint64_t time_ms) noexcept nogil:
+    cdef const Era *e = &t.eras[era]
+    return e.high_ms != 0 and e.low_ms <= time_ms and (time_ms <= e.high_ms or era + 1 == t.count)
+
+
+cdef inline uint64_t roundest(uint64_t low, uint64_t high) noexcept nogil:
+    """Returns the number in (low, high] that ends with the most zero bits."""
+    while high & (high - 1) > low:
+        high &= high - 1
+    return high
+
+
+cdef int code_of(int rc) noexcept nogil:
+    if rc == REC_OK:
+        return CODE_OK
+    if rc == REC_NONE:
+        return CODE_TIME_TOO_OLD
+    return CODE_CORRUPT if rc == REC_CORRUPT else CODE_UNAVAILABLE
+
+
+cdef class RevisionFinder:
+    """Finds revisions by time. All its readers must belong to one cluster.
+
+    Every search halves at the same round revisions, and a revision's time never changes. So most
+    steps are remembered, and about seven records are read, however many are stored.
+    """
+
+    def __cinit__(self):
+        self.known = <KnownTime *>calloc(KNOWN_SLOTS, sizeof(KnownTime))
+        if self.known == NULL:
+            raise MemoryError
+
+    def __dealloc__(self):
+        free(self.known)
+
+    cdef int find(self, RangeReader reader, int64_t time_ms, int64_t *revision) noexcept nogil:
+        cdef Timeline t
+        cdef size_t era, found = ERAS_MAX
+        if reader.txn == NULL:
+            return CODE_UNAVAILABLE
+        cdef int rc = timeline_load(&t, &reader.store.ops, reader.txn)
+        if rc != REC_OK:
+            return code_of(rc)
+        for era in range(t.count if time_ms > 0 else 0):
+            if covers(&t, era, time_ms) and not is_compacted(&t, era, reader.heads.compacted):
+                if found != ERAS_MAX or t.eras[era].first == 0:
+                    return CODE_TIME_AMBIGUOUS
+                found = era
+        if found == ERAS_MAX:
+            return CODE_TIME_TOO_OLD
+        return code_of(self.search(
+            reader, time_ms, max(t.eras[found].first, reader.heads.compacted),
+            t.eras[found + 1].first - 1 if found + 1 < t.count else reader.heads.revision,
+            revision))
+
+    cdef int search(self, RangeReader reader, uint64_t time_ms, uint64_t low, uint64_t high,
+                    int64_t *revision) noexcept nogil:
+        """Searches [low, high]. Returns REC_NONE if the answer is not certain to be there.
+
+        A revision without a record has no time. A restore or a recovery leaves one at `low`.
+        """
+        cdef uint64_t middle, middle_ms, below = low - 1
+        cdef int rc
+        while below < high:
+            middle = roundest(below, high)
+            rc = self.time_of(reader, middle, &middle_ms)
+            if rc == REC_NONE and middle == low:
+                below = low
+                low += 1
+            elif rc != REC_OK:
+                return rc
+            elif middle_ms <= time_ms:
+                below = middle
+            else:
+                high = middle - 1
+        revision[0] = below
+        return REC_OK if below >= low else REC_NONE
+
+    cdef int time_of(self, RangeReader reader, uint64_t revision, uint64_t *time_ms) noexcept nogil:
+        cdef KnownTime *known = &self.known[revision // KNOWN_STRIDE % KNOWN_SLOTS]
+        cdef bint is_round = revision % KNOWN_STRIDE == 0
+        cdef Record rec
+        if is_round and known.revision == revision:
+            time_ms[0] = known.time_ms
+            return REC_OK
+        self.records_read += 1
+        cdef int rc = read_head(&reader.store.ops, reader.txn, revision, 0, &rec)
+        if rc == REC_OK:
+            time_ms[0] = rec.stamp.time_ms
+            if is_round:
+                known[0] = KnownTime(revision, rec.stamp.time_ms)
+        return rc
+
+    def revision_at(self, RangeReader reader not None, int64_t time_ms):
+        """Returns (code, revision). For tests and benchmarks."""
+        cdef int64_t revision = 0
+        cdef int code = self.find(reader, time_ms, &revision)
+        return code, revision if code == CODE_OK else 0

@@ -1,0 +1,28 @@
+"""Names the client of a connection, for the stamps of its writes and for the node's log.
+
+An author is one byte, a `mvccpb.Stamp.Kind`, followed by a name in UTF-8. It travels into the log
+with each write. The state machine prefers the request's user, if it has one (`_core/mvcc/stamps`).
+"""
+
+from __future__ import annotations
+
+from kvnode.base.limits import NAME_BYTES_MAX
+from kvnode.base.sources import Peer, host_of
+
+CERTIFICATE, ADDRESS, EXPIRY = b"\2", b"\3", b"\4"
+
+
+def author_of(peer: Peer, common_name: str = "") -> bytes:
+    """Returns the author for the name in a verified certificate, or else for an address.
+
+    It is empty if the connection is gone.
+    """
+    if common_name:
+        name = common_name.encode(errors="replace")[:NAME_BYTES_MAX]
+        return CERTIFICATE + name.decode(errors="ignore").encode()      # ends with a whole letter
+    return b"" if peer is None else ADDRESS + (host_of(peer) or "unix socket").encode()
+
+
+def author_name(author: bytes) -> str:
+    """Returns the certificate's name or the address."""
+    return author[1:].decode()
