@@ -9,7 +9,6 @@ for a switch. The file is YAML with etcd's keys, or TOML with the same keys if i
 
 from __future__ import annotations
 
-import difflib
 from collections.abc import Mapping, Sequence
 from itertools import pairwise
 from typing import Any, NamedTuple
@@ -26,6 +25,7 @@ from kvnode.base.etcd_flags import (
     section_flag,
 )
 from kvnode.base.limits import MIB
+from kvnode.base.suggestions import suggest
 
 CONFIG_FILE = "config-file"
 PREFIXES = ("KVNODE_", "ETCD_")
@@ -162,7 +162,7 @@ def _check_gates(where: str, raw: Any) -> None:
     for part in str(raw).split(","):
         name, equals, value = part.strip().partition("=")
         if name not in FEATURE_GATES or value.lower() not in ("true", "false"):
-            hint = _suggest(name, "{}" if equals else "{}=true", FEATURE_GATES)
+            hint = suggest(name, FEATURE_GATES, "{}" if equals else "{}=true")
             raise ConfigError(f'{where}: "{part}" is not NAME=true|false for a known gate{hint}')
 
 
@@ -186,7 +186,7 @@ def parse_flags(arguments: Sequence[str]) -> dict[str, str]:
         typed, equals, attached = word.lstrip("-").partition("=")
         name = typed.removeprefix(OLD_PREFIX)
         if name not in _TYPES:
-            raise ConfigError(f"unknown flag --{typed}{_suggest(name)}")
+            raise ConfigError(f"unknown flag --{typed}{suggest(name, _TYPES, '--{}')}")
         value = attached if equals else "true" if _TYPES[name] is bool else next(rest, None)
         if value is None:
             raise ConfigError(f"--{name} needs a value: --{name}=VALUE")
@@ -194,10 +194,9 @@ def parse_flags(arguments: Sequence[str]) -> dict[str, str]:
     return flags
 
 
-def _suggest(name: str, form: str = "--{}", known: Sequence[str] = tuple(_TYPES)) -> str:
-    """Returns "; did you mean --x?" for the most similar known name, or ""."""
-    close = difflib.get_close_matches(name, known, n=1, cutoff=0.6)
-    return f"; did you mean {form.format(*close)}?" if close else ""
+def is_flag(name: str) -> bool:
+    """Returns whether a node knows a flag. `name` has no leading dashes."""
+    return name.removeprefix(OLD_PREFIX) in _TYPES
 
 
 # --- variables ------------------------------------------------------------------------------------
@@ -211,7 +210,8 @@ def _read_variables(environ: Mapping[str, str], warnings: list[str]) -> dict[str
             program, _, name = variable.partition("_")
             name = name.lower().replace("_", "-").removeprefix(OLD_PREFIX)
             if name not in _TYPES:
-                warnings.append(f"unknown variable {variable} is ignored{_suggest(name)}")
+                meant = suggest(name, _TYPES, "--{}")
+                warnings.append(f"unknown variable {variable} is ignored{meant}")
             elif value:
                 found[f"{program}_"][name] = value
     return found
@@ -240,7 +240,7 @@ def _read_file(path: str, warnings: list[str]) -> dict[str, Any]:
                 raise ConfigError(
                     f'--config-file {path}: "{key}" is not supported: {REFUSED_KEYS[name]}')
         elif name not in _TYPES or name == CONFIG_FILE:
-            warnings.append(f'{path}: unknown key "{key}" is ignored{_suggest(name, "{}")}')
+            warnings.append(f'{path}: unknown key "{key}" is ignored{suggest(name, _TYPES)}')
         elif value not in (None, ""):
             values[name] = value
 

@@ -6,13 +6,13 @@ import os
 import sys
 from collections.abc import Callable, Iterator
 from functools import partial
-from getpass import getpass
 from typing import Any
 
 from kvnode.base.codes import Code
 from kvnode.base.errors import RequestError
 from kvnode.cli.fault import EXIT_ARGS, Fault, partly_done
 from kvnode.cli.flags import Args, Command, Flag, positional, switch
+from kvnode.cli.passwords import ask_password
 from kvnode.cli.printing import write_line
 from kvnode.cli.session import client_command, connect, output, request
 from kvnode.client.client import Client
@@ -37,10 +37,11 @@ def new_password(name: str, interactive: bool) -> str:
     """Prompts twice for a password, or reads it from a line of standard input."""
     if not interactive:
         return sys.stdin.readline().strip()
-    password = getpass(f"Password of {name}: ")
+    hint = "with --interactive=false, it reads the password from one line of standard input"
+    password = ask_password(f"Password of {name}: ", hint)
     if not password:
         raise Fault("empty password", EXIT_ARGS)
-    if password != getpass(f"Type password of {name} again for confirmation: "):
+    if password != ask_password(f"Type password of {name} again for confirmation: ", hint):
         raise Fault("given passwords are different", EXIT_ARGS)
     return password
 

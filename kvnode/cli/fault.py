@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterator
 from contextlib import contextmanager
 
@@ -74,12 +75,25 @@ def hint_for(error: Exception) -> str:
         return "check whether the change was made before you repeat the command"
     if isinstance(error, UnavailableError):
         if "without CURVE keys" in str(error):
-            return ("if the node has --zmq-key-file, pass --curve-key and --curve-server-key; "
-                    "otherwise check that this is its native port")
+            return _hint_for_last_endpoint(str(error)) or (
+                "if the node has --zmq-key-file, pass --curve-key and --curve-server-key; "
+                "otherwise check that this is its native port")
         if "certificate" in str(error):
             return "check --cacert, --cert and the node's certificate, including their expiry dates"
         if "no leader" in str(error):
             return ("a majority of the members must be up; "
                     "`kvnode get --consistency s` reads this member's local data")
-        return "is the node up? `kvnode serve` starts one; --endpoints selects another"
+        if re.search(r"not known|name resolution|nodename|DNS", str(error)):
+            return "check the host name in --endpoints"
+        return (_hint_for_last_endpoint(str(error))
+                or "is the node up? `kvnode serve` starts one; --endpoints selects another")
     return ""
+
+
+def _hint_for_last_endpoint(text: str) -> str:
+    from kvnode.cli.wrong_port import hint_for_port
+    from kvnode.client.endpoints import parse_endpoints
+
+    urls = re.findall(r"(?:tcp|https?)://[^\s,@]+:\d+", text)
+    is_ours = urls and "no response from" in text       # and not from an object store
+    return hint_for_port(parse_endpoints(urls)[-1]) if is_ours else ""

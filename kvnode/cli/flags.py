@@ -159,11 +159,10 @@ def _read_flag(name: str, word: str, rest: Iterator[str], flags: dict) -> tuple[
     """Returns the flag in `word` and its value, which may be the next item of `rest`."""
     hint = f"`kvnode {name} --help` lists the flags"
     start, equals, attached = word.partition("=")
-    if start not in flags and not word.startswith("--"):
+    if start not in flags and not word.startswith("--") and f"-{start}" not in flags:
         start, equals, attached = word[:2], "=", word[2:]       # -wjson
     if start not in flags:
-        raise Fault(f"unknown flag: {start}" if word.startswith("--")
-                    else f"unknown shorthand flag: '{word[1]}' in {word}", hint=hint)
+        raise _unknown_flag(word, flags, hint)
     flag = flags[start]
     if not equals and not flag.metavar:
         return flag, True
@@ -176,6 +175,19 @@ def _read_flag(name: str, word: str, rest: Iterator[str], flags: dict) -> tuple[
         why = "invalid syntax" if "literal" in str(error) else error    # Go's text for int()'s
         names = ", ".join(flag.spellings)
         raise Fault(f'invalid argument "{text}" for "{names}" flag: {why}', hint=hint) from None
+
+
+def _unknown_flag(word: str, flags: Iterable[str], hint: str) -> Fault:
+    from kvnode.base.suggestions import suggest
+
+    typed = word.partition("=")[0]      # the rest may be a password
+    names = [flag[2:] for flag in (*flags, "--help") if flag.startswith("--")]
+    meant = suggest(typed.lstrip("-"), names, "--{}")
+    if word.startswith("--"):
+        return Fault(f"unknown flag: {typed}{meant}", hint=hint)
+    if word[1].isdigit():
+        hint = "put -- before an argument that starts with a dash"
+    return Fault(f"unknown shorthand flag: '{word[1]}' in {typed}{meant}", hint=hint)
 
 
 def command(usage: str = "", *flags: Flag, shared: Sequence[Flag] = ()) -> Callable[[Run], Command]:

@@ -18,12 +18,14 @@ Commands that write add 7 (outcome unknown), 8 (partly written) and 9 (written, 
 from __future__ import annotations
 
 import os
+import re
 import sys
-from collections.abc import Iterable, Sequence
+from collections.abc import Collection, Sequence
 from contextlib import suppress
 
 from kvnode.base.errors import KvnodeError
 from kvnode.cli.fault import (
+    EXIT_ARGS,
     EXIT_DIFF_FAILED,
     EXIT_INTERRUPTED,
     EXIT_IO,
@@ -95,6 +97,11 @@ _ABOUT = """kvnode: a replicated key-value store for the configuration of other 
 Client flags can also be set in the environment: KVNODE_ENDPOINTS, or etcdctl's ETCDCTL_ENDPOINTS.
 """
 _HELP = frozenset({"-h", "-help", "--help", "help"})
+_OTHER_WORDS = {
+    "set": "put", "ls": "get list", "list": "get", "create": "add grant", "log": "history",
+    "health": "endpoint", "restore": "snapshot backup", "start": "serve", "undo": "revert",
+    **dict.fromkeys(("rm", "remove", "delete"), "del delete remove revoke")}
+"""What other programs call a command, and the commands that may be meant."""
 _WRITERS = {"put", "del", "txn", "compaction", "lease", "member", "alarm", "user", "role", "auth"}
 _IN_FLIGHT = "a change that was already sent may still be made: check before you repeat it"
 
@@ -132,10 +139,14 @@ def run(arguments: Sequence[str]) -> int:
         status = _fail(what, "", EXIT_IO)
     except KvnodeError as error:
         status = _fail(str(error), hint_for(error), status_for(error))
-    except Exception:
-        if name != "diff":
+    except Exception as error:
+        if isinstance(error, UnicodeError) and re.search("[\udc80-\udcff]", "".join(words)):
+            status = _fail("an argument is not valid UTF-8",
+                           "only keys, values and paths may have other bytes", EXIT_ARGS)
+        elif name == "diff":
+            sys.excepthook(*sys.exc_info())     # Python would exit with 1
+        else:
             raise
-        sys.excepthook(*sys.exc_info())     # Python would exit with 1
     return EXIT_DIFF_FAILED if name == "diff" else status
 
 
@@ -161,13 +172,18 @@ def _run(name: str, words: list[str]) -> int:
 
 def split(words: list[str]) -> tuple[str, list[str]]:
     """Returns the command's name and all other arguments. The command is `serve` if there are no
-    arguments, or if they start with a flag that is not a client flag."""
+    arguments, or if they start with one of a node's flags."""
     first = words[0].partition("=")[0] if words else ""
     if first in _HELP or (not first.startswith("-") and words):
         return words[0], words[1:]
     if first in ("--version", "-version"):
         return "version", ["--all", *words[1:]]
     at = _command_at(words, known_only=True)
+    if at is None and (named := [word for word in words if word in COMMANDS]):
+        from kvnode.base.config_loading import is_flag
+
+        # As in `kvnode --endpoint HOST get a`. That command can explain the flag.
+        at = None if is_flag(first.lstrip("-")) else words.index(named[0])
     return ("serve", words) if at is None else (words[at], words[:at] + words[at + 1 :])
 
 
@@ -186,12 +202,16 @@ def _command_at(words: list[str], known_only: bool = False) -> int | None:
     return at if at < len(words) else None
 
 
-def _pick(word: str, names: Iterable[str], where: str) -> str:
+def _pick(word: str, names: Collection[str], where: str) -> str:
     """Returns the name that equals `word`, or the only name that starts with it."""
     found = [name for name in names if name.startswith(word)]
     if word in found or len(found) == 1:
         return word if word in found else found[0]
-    raise Fault(f'unknown command "{word}" for "{where}"', hint=f"see `{where} --help`")
+    from kvnode.base.suggestions import suggest
+
+    found = found or [name for name in _OTHER_WORDS.get(word, "").split() if name in names]
+    meant = f"; did you mean {' or '.join(found)}?" if found and word else suggest(word, names)
+    raise Fault(f'unknown command "{word}" for "{where}"{meant}', hint=f"see `{where} --help`")
 
 
 def _overview() -> str:

@@ -140,9 +140,10 @@ def login(args: Args) -> tuple[str, str]:
     if name and not password:
         name, colon, password = name.partition(":")
         if not colon:
-            from getpass import getpass
+            from kvnode.cli.passwords import ask_password
 
-            args.password = password = getpass("Password: ")
+            args.password = password = ask_password(
+                "Password: ", "set KVNODE_PASSWORD, or pass --user NAME:PASSWORD")
     return name, password
 
 

@@ -56,6 +56,9 @@ def _parse(text: str) -> Endpoint:
             "https://HOST:PORT or http://HOST:PORT (etcd's API, 2379)"
         )
     host, _, port = rest.rstrip("/").rpartition(":")
+    if re.search(r"[/\s;]", rest.rstrip("/")):
+        raise CallerError(f'endpoint "{text}" is not {scheme}://HOST:PORT: leave out any path, and '
+                          "separate endpoints with commas")
     host = host.removeprefix("[").removesuffix("]")
     if not host or not port.isdecimal() or not 0 < int(port) < 65536:
         raise CallerError(f'endpoint "{text}" has no host or port: use {scheme}://HOST:PORT')

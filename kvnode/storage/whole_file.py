@@ -5,6 +5,7 @@ Callers: etcd_files/saving, backup/storage, pipeline/exports.
 
 from __future__ import annotations
 
+import errno
 import os
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -20,6 +21,8 @@ PART = ".part"
 def whole_file(path: Path) -> Iterator[BinaryIO]:
     """Opens `path` + ".part" for writing, with mode 0600. Renames it to `path` at the end of the
     block, or removes it after an error. Errors: OSError."""
+    if path.is_dir():
+        raise IsADirectoryError(errno.EISDIR, os.strerror(errno.EISDIR), str(path))
     part = path.with_name(path.name + PART)
     try:
         with open(part, "wb", opener=lambda name, flags: os.open(name, flags, 0o600)) as file:

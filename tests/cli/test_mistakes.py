@@ -1,0 +1,101 @@
+"""The usual mistakes on the command line get a sentence that says what to do."""
+
+from __future__ import annotations
+
+import getpass
+import socket
+import ssl
+import subprocess
+import sys
+from collections.abc import Iterator
+from contextlib import suppress
+from pathlib import Path
+from threading import Thread
+
+import pytest
+
+from kvnode.base.errors import UnavailableError
+from kvnode.cli import wrong_port
+from kvnode.cli.fault import hint_for
+from kvnode.cli.flags import Command
+from kvnode.cli.main import COMMANDS, load, split
+from kvnode.cli.passwords import ask_password
+from tests.support.authority import Authority
+from tests.support.commands import Run
+from tests.support.node import Node
+from tests.support.paths import ROOT
+
+
+@pytest.mark.parametrize(("typed", "advice"), [
+    ("gte a", "mean get?"), ("GET a", "mean get?"), ("help ptu", "mean put?"),
+    ("set a b", "mean put?"), ("rm a", "mean del?"), ("lease ls", "mean list?"),
+    ("member delete 1", "mean remove?"), ("member p2romote 1", "mean promote?"),
+    ("get --prefx a", "--prefx; did you mean --prefix?"), ("get -prefix a", "mean --prefix?"),
+    ("get -debug a", "mean --debug?"), ("get --keys_only a", "mean --keys-only?"),
+    ("--endpoint h:1 get a", "mean --endpoints?"), ("put a -5", "put -- before"),
+    ("get a -password=secret", "in -password; did you mean --password?"),
+    ("get a --endpoints http://h:1/v3", "leave out any path"),
+    ("get a --endpoints h:1;h:2", "with commas"), ("get a --password \udcff", "not valid UTF-8"),
+    ("snapshot save . --endpoints h:1", "Is a directory")], ids=ascii)
+def test_advice(bare: Run, typed: str, advice: str) -> None:
+    done = bare(*typed.split())
+    assert done.status and advice in done.err
+
+
+def test_the_value_of_a_nodes_flag_is_no_command() -> None:
+    assert split(["--name", "get"]) == ("serve", ["--name", "get"])
+
+
+@pytest.mark.parametrize("name", COMMANDS)
+def test_every_command_suggests_its_flags(bare: Run, name: str) -> None:
+    found = load(name)
+    for word, command in ({"": found} if isinstance(found, Command) else found).items():
+        if flags := [*command.flags, *command.shared]:
+            flag = flags[0].spellings[-1]
+            assert f"did you mean {flag}?" in bare(name, *word.split(), flag + flag[-1]).err
+
+
+@pytest.mark.parametrize("typed", ["get a --user alice", "user add alice"])
+def test_a_password_without_a_terminal(typed: str) -> None:
+    done = subprocess.run([sys.executable, "-m", "kvnode", *typed.split()], cwd=ROOT, input="",
+                          capture_output=True, text=True, timeout=120, start_new_session=True)
+    assert done.returncode == 128 and len(done.stderr.splitlines()) == 2
+    assert "no terminal" in done.stderr
+
+
+def test_a_password_from_a_pipe(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    (tmp_path / "input").write_bytes(b"secret \r\nvalue")
+    monkeypatch.setattr("kvnode.cli.passwords.getpass", vars(getpass)["fallback_getpass"])
+    with open(tmp_path / "input") as stdin:
+        monkeypatch.setattr("sys.stdin", stdin)
+        assert (ask_password("", ""), stdin.buffer.read()) == ("secret ", b"value")
+
+
+@pytest.fixture
+def tls_address(tmp_path: Path) -> Iterator[str]:
+    """A port that answers each connection with a TLS handshake."""
+    def serve() -> None:
+        with suppress(OSError):
+            while True:
+                with listener.accept()[0] as connection, suppress(OSError):
+                    context.wrap_socket(connection, server_side=True).close()
+
+    files, context = Authority(tmp_path, "ca").issue("a"), ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    context.load_cert_chain(files.cert, files.key)
+    with socket.create_server(("127.0.0.1", 0)) as listener:
+        (thread := Thread(target=serve)).start()
+        yield f"127.0.0.1:{listener.getsockname()[1]}"
+        listener.shutdown(socket.SHUT_RDWR)
+        thread.join()
+
+
+def test_a_wrong_scheme(node: Node, tls_address: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    def hint(url: str) -> str:
+        return hint_for(UnavailableError(f"no response from {url} in time; nothing was changed"))
+
+    monkeypatch.setattr(wrong_port, "_SECONDS", 60)
+    for used, address, right in (("http", node.endpoint.removeprefix("tcp://"), "tcp"),
+                                 ("https", node.address, "http"), ("tcp", node.address, "http"),
+                                 ("http", tls_address, "https")):
+        assert f"use {right}://{address}" in hint(f"{used}://{address}")
+        assert "is the node up?" in hint(f"{right}://{address}")
