@@ -12,14 +12,19 @@ import sys
 import threading
 import time
 from pathlib import Path
+from typing import Any
 
 import pytest
 
+from kvnode.base.codes import Code, Kind
 from kvnode.client.client import Client
+from kvnode.proto import rpc_pb2 as pb
+from kvnode.proto.kvnodepb_pb2 import RevisionAtRequest
 from tests.cluster.nemesis import Trial, trial
 from tests.support.cluster import Cluster, serving
 from tests.support.corruption import page
 from tests.support.linear import wait_until
+from tests.support.users import Server
 
 LIBRARY = Path(f"/usr/lib/{platform.machine()}-linux-gnu/faketime/libfaketimeMT.so.1")
 HOUR = 3600
@@ -119,6 +124,49 @@ def test_members_report_a_wrong_clock(tmp_path: Path) -> None:
         for hours, expected in ((-1, [[1, 1], [0, 1], [0, 1]]), (0, [[0, 0]] * 3)):
             clocks.jump(0, hours * HOUR)
             wait_until("the skews", lambda expected=expected: skews() == expected)
+
+
+@pytest.mark.slow(seconds=15)
+@pytest.mark.skipif(not LIBRARY.exists(), reason="needs libfaketime (apt-get install libfaketime)")
+def test_stamps_follow_the_leaders_clock(tmp_path: Path) -> None:
+    cluster = Cluster(tmp_path, 3, "--election-timeout", "5000")
+    clocks = Clocks(tmp_path, cluster)
+    with serving(cluster):
+        servers = [Server(node.port) for node in cluster.nodes]
+        first = cluster.nodes.index(cluster.leader())
+        second = (first + 1) % 3
+
+        def put() -> Any:
+            """Writes through the third member, and reads the same stamp from all."""
+            servers[first - 1].done("KV/Put", pb.PutRequest(key=b"k"))
+            read = pb.RangeRequest(key=b"k", stamps=True)
+            kvs = [server.done("KV/Range", read).kvs[0] for server in servers]
+            assert kvs == kvs[:1] * 3
+            return kvs[0]
+
+        def revision_at(time_ms: int) -> Any:
+            return servers[second].call(
+                Kind.REVISION_AT.request.rpc, RevisionAtRequest(time_ms=time_ms))
+
+        clocks.jump(first - 1, 1000 * HOUR)
+        start = put()
+        assert abs(start.stamp.time_ms / 1000 - time.time()) < HOUR
+        clocks.jump(first, HOUR)
+        ahead = put()
+        assert ahead.stamp.time_ms >= start.stamp.time_ms + 1000 * HOUR
+        clocks.jump(first, HOUR - 59)
+        assert put().stamp.time_ms >= ahead.stamp.time_ms
+
+        clocks.jump(second, HOUR // 2)
+        target = cluster.status(cluster.nodes[second]).header.member_id
+        servers[first].done("Maintenance/MoveLeader", pb.MoveLeaderRequest(targetID=target))
+        corrected = put()
+        assert start.stamp.time_ms < corrected.stamp.time_ms < ahead.stamp.time_ms
+        assert revision_at(start.stamp.time_ms).revision == start.mod_revision
+        assert revision_at(corrected.stamp.time_ms) == Code.TIME_AMBIGUOUS.status
+        assert revision_at(ahead.stamp.time_ms + 1000 * HOUR).revision == corrected.mod_revision
+        for server in servers:
+            server.channel.close()
 
 
 def shift_clock(made: Trial, clocks: Clocks, turn: int, seconds: int) -> None:

@@ -12,12 +12,16 @@ from pathlib import Path
 
 import pytest
 
+from kvnode.base.codes import Kind
 from kvnode.cli.main import run
 from kvnode.client.client import Client
 from kvnode.etcd_files.source import Source
+from kvnode.proto.kv_pb2 import Stamp
+from kvnode.proto.rpc_pb2 import RangeRequest, RangeResponse
 from tests.differential import runner
 from tests.differential.generator import Generator
 from tests.differential.runner import EtcdTarget, KvnodeTarget
+from tests.support.binding import Binding
 from tests.support.etcd import Etcd, find, why_missing
 from tests.support.load import put_until
 from tests.support.node import Node
@@ -50,6 +54,13 @@ def facts(server: Server) -> list[object]:
     ]
 
 
+def stamp_of(node: Node, key: bytes) -> Stamp:
+    with contextlib.closing(Binding(node.endpoint)) as binding:
+        binding.hello()
+        answer = binding.ask(Kind.RANGE, RangeRequest(key=key, stamps=True).SerializeToString())
+    return RangeResponse.FromString(answer.body).kvs[0].stamp
+
+
 @pytest.mark.parametrize(("seed", "steps"), [(1, 40), *LONG_ONES])
 def test_to_etcd_and_back(tmp_path: Path, seed: int, steps: int) -> None:
     etcdutl = find("etcdutl", build=False)
@@ -76,7 +87,7 @@ def test_to_etcd_and_back(tmp_path: Path, seed: int, steps: int) -> None:
     for words in ("role add r", "role grant-permission r readwrite k l", "user add root:x",
                   "user grant-role root root", "user add ann:y", "user grant-role ann r"):
         ctl(node, *words.split())
-    expected = facts(node)
+    expected, stamp = facts(node), stamp_of(node, b"leased")
     assert run(["snapshot", "save", str(saved), "--endpoints", f"http://{node.address}"]) == 0
     node.stop()
 
@@ -99,6 +110,8 @@ def test_to_etcd_and_back(tmp_path: Path, seed: int, steps: int) -> None:
     node.start()
     stored = ctl(node, "get", "load/", "--prefix", "--keys-only").encode().split()
     assert keys <= set(stored)
+    assert stamp.author and stamp_of(node, b"leased") == stamp
+    assert stamp_of(node, min(keys)) == Stamp()
     etcd.start()     # the migration left etcd's data intact, so both have the same state
     assert facts(etcd)[:4] == facts(node)[:4]
     with (contextlib.closing(EtcdTarget(etcd.endpoint)) as left,

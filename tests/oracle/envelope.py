@@ -44,8 +44,9 @@ def build_batch(groups: list[dict[str, Any]]) -> bytes:
     out = HEAD.pack(1, 0, 0, len(groups))
     for g in groups:
         author = g.get("author", b"")
-        body = b"".join(
-            REQUEST.pack(kind, 0, len(author), len(b)) + author + b for kind, b in g["requests"])
+        authors = author if isinstance(author, list) else [author] * len(g["requests"])
+        body = b"".join(REQUEST.pack(kind, 0, len(name), len(b)) + name + b
+                        for (kind, b), name in zip(g["requests"], authors, strict=True))
         user, session, sequence, lowest, member, incarnation, slot, stored_max = (
             g.get(name, 0) for name in FIELDS
         )

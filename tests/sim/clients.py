@@ -93,7 +93,7 @@ class Client:
         if roll < 0.35 or self.stays:
             key = random.choice([*KEYS, *COUNTERS])
             end = b"q" if key == b"p/1" and random.random() < 0.5 else b""
-            self.run(Range(key, end), serializable=random.random() < 0.15)
+            self.run(Range(key, end, stamps=bool(end)), serializable=random.random() < 0.15)
             return
         self.sequence += 1
         self.run(self.write(roll), sequence=self.sequence)
