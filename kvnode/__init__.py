@@ -15,9 +15,9 @@ __all__ = [
     "AsyncMirror", "AsyncTransaction", "AsyncWatch", "CallerError", "Client", "Code",
     "CompactedError", "Condition", "Credentials", "Election", "Event", "KeyValue", "KvnodeError",
     "Leadership", "Lease", "Lock", "LockLostError", "Mirror", "Operation", "RequestError",
-    "StoreReplacedError", "Transaction", "UnavailableError", "UncertainError", "Watch", "connect",
-    "create_revision", "delete", "discover", "get", "lease", "mod_revision", "put", "txn", "value",
-    "version",
+    "Stamp", "StoreReplacedError", "Transaction", "UnavailableError", "UncertainError", "Watch",
+    "connect", "create_revision", "delete", "discover", "get", "lease", "mod_revision", "put",
+    "txn", "value", "version",
 ]
 
 TYPE_CHECKING = False
@@ -55,12 +55,12 @@ if TYPE_CHECKING:
     from kvnode.client.lock import AsyncElection, AsyncLeadership, AsyncLock
     from kvnode.client.messages import Condition, Operation
     from kvnode.client.mirror import AsyncMirror
-    from kvnode.client.results import Event, KeyValue
+    from kvnode.client.results import Event, KeyValue, Stamp
     from kvnode.client.transaction import AsyncTransaction
     from kvnode.client.watch import AsyncWatch
 
 _MODULES = ("base.errors", "client.credentials", "client.client", "client.conditions",
-            "client.endpoints", "client.blocking")
+            "client.endpoints", "client.results", "client.blocking")
 """The modules that are searched for an exported name, in this order."""
 
 

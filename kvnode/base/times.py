@@ -94,6 +94,11 @@ def from_ms(time_ms: int) -> datetime:
         return (datetime.max if time_ms > 0 else datetime.min).replace(tzinfo=UTC)
 
 
+def just_before(time: datetime) -> datetime:
+    """Returns the last millisecond before the one that holds `time`."""
+    return from_ms(to_ms(time) - 1)
+
+
 def format_time(time: datetime) -> str:
     """Returns a time for people: 2027-01-05 14:03:11 UTC."""
     return time.astimezone(UTC).isoformat(" ", "seconds").replace("+00:00", " UTC")

@@ -12,11 +12,13 @@ from __future__ import annotations
 
 import operator
 from collections.abc import Callable, Iterable, Mapping
+from datetime import datetime, timedelta
 from functools import lru_cache, partial, wraps
 from inspect import CO_VARARGS, iscoroutinefunction
 from types import FunctionType
 from typing import Any, TypeVar
 
+from kvnode.base.times import as_time
 from kvnode.client.credentials import Credentials
 from kvnode.client.help_texts import complete_help
 from kvnode.client.messages import (
@@ -59,6 +61,20 @@ def integer(value: Any, least: int = -1 << 63, most: int = (1 << 63) - 1) -> int
 def lease_id(value: Any) -> int:
     """Checks a lease or its ID, and returns the ID."""
     return integer(int(value) if hasattr(type(value), "alive") else value)
+
+
+def when(value: Any) -> int | datetime:
+    """Checks a revision or a time. A number in a str is neither, as it may be meant as either."""
+    if type(value) is int or hasattr(value, "__index__"):
+        return integer(value)
+    if not isinstance(value, (datetime, timedelta, str)):
+        raise wrong_type("an int or a time", value)
+    if isinstance(value, str) and value.isdecimal():
+        raise wrong_type("an int", value)
+    try:
+        return as_time(value)
+    except ValueError as error:
+        raise OutOfRangeError(error) from None
 
 
 def _seconds(value: Any) -> float:
@@ -126,10 +142,10 @@ def _pair(value: Any) -> tuple[bytes, bytes]:
     return as_bytes(value[0]), as_bytes(value[1])
 
 
-def _mapping(value: Any) -> dict[bytes, bytes]:
+def _mapping(value: Any, check_item: Check = as_bytes) -> dict[bytes, Any]:
     if not isinstance(value, Mapping):
         raise wrong_type("a mapping of keys to values", value)
-    return {as_bytes(key): as_bytes(item) for key, item in value.items()}
+    return {as_bytes(key): check_item(item) for key, item in value.items()}
 
 
 def _range_guard(value: Any) -> RangeGuard:
@@ -151,6 +167,7 @@ CHECKS: dict[str, Check] = {
     "bool": _bool,
     "bool | Literal[0, 1]": lambda value: bool(value) if value in (0, 1) else _bool(value),
     "int": integer,
+    "When": when,
     "Unsigned": partial(integer, least=0, most=(1 << 64) - 1),
     "float": _seconds,
     "float | Literal[-1]": lambda value: value if value == -1 else _seconds(value),
@@ -169,6 +186,7 @@ CHECKS: dict[str, Check] = {
     "Iterable[Sequence[Data]]": _list_of(_list_of(as_bytes)),
     "Iterable[RangeGuard]": _list_of(_range_guard),
     "Mapping[Any, Any]": _mapping,
+    "Mapping[Any, SupportsInt]": partial(_mapping, check_item=lease_id),
     "Iterable[tuple[Data, Data]]": _list_of(_pair),
     "str | Sequence[str]": lambda value: value if isinstance(value, str) else _strings(value),
     "str | Token": lambda value: value if callable(value) else _str(value),

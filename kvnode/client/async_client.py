@@ -26,6 +26,7 @@ if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Sequence
     from typing import Any, NoReturn, Self, TypeVar
 
+    from kvnode.base.times import When
     from kvnode.client.lease import AsyncLease
     from kvnode.client.lock import AsyncElection, AsyncLock
     from kvnode.client.mirror import AsyncMirror
@@ -157,8 +158,8 @@ class AsyncClient(Operations):
         await self.close()
 
     def watch(
-        self, key: Data, range_end: Data = b"", *, prefix: bool = False, start_revision: int = 0,
-        puts: bool = True, deletes: bool = True, prev_kv: bool = False,
+        self, key: Data, range_end: Data = b"", *, prefix: bool = False, start_revision: When = 0,
+        puts: bool = True, deletes: bool = True, prev_kv: bool = False, stamps: bool = False,
         timeout: float | None = None,
     ) -> AsyncWatch:
         """Returns an iterator over the changes of a key or a range.
@@ -166,7 +167,7 @@ class AsyncClient(Operations):
         Each event is delivered once, even if connections break. An AsyncClient's watch starts when
         it is awaited, entered or first read.
 
-        start_revision: the revision of the first event. 0 means from now on.
+        start_revision: the revision or the time from which on events are wanted. 0 means now.
         puts: False leaves out the events of puts.
         deletes: False leaves out the events of deletions.
         timeout: how many seconds each read waits for an event. None waits without a limit.
@@ -180,7 +181,7 @@ class AsyncClient(Operations):
 
         key, range_end = key_range(key, range_end, prefix)
         return AsyncWatch(
-            self._watches, key, range_end, start_revision, puts, deletes, prev_kv, timeout
+            self._watches, key, range_end, start_revision, puts, deletes, prev_kv, timeout, stamps
         )._owned_by(self)
 
     def mirror(self, prefix: Data = b"") -> AsyncMirror:

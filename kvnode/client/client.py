@@ -28,6 +28,7 @@ if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Callable, Coroutine, Iterator, Sequence
     from typing import Any, Concatenate, NoReturn, ParamSpec, Self, TypeVar
 
+    from kvnode.base.times import When
     from kvnode.client.blocking import Election, Lease, Lock, Mirror, Transaction, Watch
     from kvnode.client.credentials import Credentials, Token
     from kvnode.client.messages import Data
@@ -125,15 +126,15 @@ class Client:
 
     @same_help(AsyncClient.watch)
     def watch(
-        self, key: Data, range_end: Data = b"", *, prefix: bool = False, start_revision: int = 0,
-        puts: bool = True, deletes: bool = True, prev_kv: bool = False,
+        self, key: Data, range_end: Data = b"", *, prefix: bool = False, start_revision: When = 0,
+        puts: bool = True, deletes: bool = True, prev_kv: bool = False, stamps: bool = False,
         timeout: float | None = None,
     ) -> Watch:
         from kvnode.client.blocking import Watch
 
         return Watch(self._background, partial(
             self._async.watch, key, range_end, prefix=prefix, start_revision=start_revision,
-            puts=puts, deletes=deletes, prev_kv=prev_kv, timeout=timeout))
+            puts=puts, deletes=deletes, prev_kv=prev_kv, stamps=stamps, timeout=timeout))
 
     @same_help(AsyncClient.mirror)
     def mirror(self, prefix: Data = b"") -> Mirror:
@@ -182,6 +183,7 @@ class Client:
     get = _blocking(Operations.get)
     range = _blocking(Operations.range)
     range_stream = _iterating(Operations.range_stream)
+    revision_at = _blocking(Operations.revision_at)
     delete = _blocking(Operations.delete)
     txn = _blocking(Operations.txn)
     compact = _blocking(Operations.compact)

@@ -10,10 +10,12 @@ Keys and values are bytes or str (sent as UTF-8).
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping, Sequence
-from typing import NamedTuple
+from datetime import datetime, timedelta
+from typing import NamedTuple, SupportsInt
 
 from kvnode._core.codec import messages as codec
 from kvnode.base.protobuf_wire import encode_fields
+from kvnode.base.times import When, as_time, to_ms
 
 Data = bytes | bytearray | memoryview | str
 
@@ -21,6 +23,8 @@ ORDERS = {"NONE": 0, "ASCEND": 1, "DESCEND": 2}
 SORT_TARGETS = {"KEY": 0, "VERSION": 1, "CREATE": 2, "MODIFY": 3, "VALUE": 4}
 COMPARISONS = {"=": 0, ">": 1, "<": 2, "!=": 3}
 COMPARE_TARGETS = {"version": 0, "create": 1, "mod": 2, "value": 3, "lease": 4}
+STAMPS = encode_fields([(1000, 1)])
+"""The field that asks for stamps. Append it to a RangeRequest or a WatchCreateRequest."""
 _UINT64 = (1 << 64) - 1
 _OP_RANGE, _OP_PUT, _OP_DELETE_RANGE, _OP_TXN = 1, 2, 3, 4
 
@@ -100,6 +104,11 @@ def key_range(key: Data, range_end: Data, prefix: bool) -> tuple[bytes, bytes]:
     return prefix_range(key) if prefix else (as_bytes(key), as_bytes(range_end))
 
 
+def time_field(time: datetime | timedelta | str) -> int:
+    """Returns a time in Unix milliseconds. It is at least 1, because 0 would mean no time."""
+    return max(1, to_ms(as_time(time)))
+
+
 def put_request(
     key: Data,
     value: Data = b"",
@@ -119,7 +128,7 @@ def range_request(
     range_end: Data = b"",
     *,
     limit: int = 0,
-    revision: int = 0,
+    revision: When = 0,
     sort_order: str = "NONE",
     sort_target: str = "KEY",
     serializable: bool = False,
@@ -129,8 +138,12 @@ def range_request(
     max_mod_revision: int = 0,
     min_create_revision: int = 0,
     max_create_revision: int = 0,
+    stamps: bool = False,
 ) -> bytes:
     """Encodes an etcdserverpb.RangeRequest. ORDERS and SORT_TARGETS list the sort options."""
+    added = STAMPS if stamps else b""
+    if not isinstance(revision, int):
+        revision, added = 0, added + encode_fields([(1001, time_field(revision))])
     return codec.encode_range(
         as_bytes(key),
         as_bytes(range_end),
@@ -145,7 +158,7 @@ def range_request(
         max_mod_revision,
         min_create_revision,
         max_create_revision,
-    )
+    ) + added
 
 
 def delete_range_request(key: Data, range_end: Data = b"", *, prev_kv: bool = False) -> bytes:
@@ -206,12 +219,18 @@ def put_batch(pairs: Iterable[tuple[Data, Data]]) -> bytes:
 def publish_request(
     puts: Mapping[bytes, bytes], deletes: Iterable[Data], revision: int,
     guards: Iterable[RangeGuard], excluded: Iterable[Sequence[Data]],
+    leases: Mapping[bytes, SupportsInt] | None = None, reason: str = "",
 ) -> bytes:
     """Encodes a kvnodepb.PublishRequest. Its first field is that of a PutBatch."""
-    return codec.encode_put_batch(list(puts), list(puts.values())) + message(
+    if leases:
+        first = batch([put_request(key, value, lease=int(leases.get(key, 0)))
+                       for key, value in puts.items()])
+    else:
+        first = codec.encode_put_batch(list(puts), list(puts.values()))
+    return first + message(
         None, [*map(as_bytes, deletes)], revision,
         [message(as_bytes(key), as_bytes(end), count, new) for key, end, count, new in guards],
-        [message([*map(as_bytes, parts)]) for parts in excluded])
+        [message([*map(as_bytes, parts)]) for parts in excluded], reason)
 
 
 def batch(bodies: Iterable[bytes]) -> bytes:

@@ -232,7 +232,8 @@ class AsyncMirror(MirrorView, AsyncResource):
         ]
         events += [
             Event(type="DELETE", prev_kv=None, kv=KeyValue(
-                key=key, value=b"", create_revision=0, mod_revision=revision, version=0, lease=0))
+                key=key, value=b"", create_revision=0, mod_revision=revision, version=0, lease=0,
+                stamp=None))
             for key in self._kvs.keys() - found.keys()
         ]
         self._apply(events, revision)

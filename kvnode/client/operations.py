@@ -12,6 +12,7 @@ from typing import Any, Protocol, SupportsInt
 
 from kvnode.base.codes import Kind
 from kvnode.base.errors import AppliedError, LockLostError, RequestError
+from kvnode.base.times import When
 from kvnode.client import messages, results
 from kvnode.client.arguments import public
 from kvnode.client.link import ConnectionLost, Link
@@ -32,6 +33,7 @@ from kvnode.client.results import (
     RangeResult,
     Unsigned,
 )
+from kvnode.client.revision_lookup import first_revision, last_revision, times_unknown
 
 ALARMS = {"NONE": 0, "NOSPACE": 1, "CORRUPT": 2}
 ALARM_ACTIONS = {"GET": 0, "ACTIVATE": 1, "DEACTIVATE": 2}
@@ -49,6 +51,14 @@ class Guard(Protocol):
     def condition(self) -> bytes: ...
 
 
+def _read_at(revision: When, response: bytes) -> RangeResult:
+    """Decodes a RangeResponse. etcd ignores a time, and its current state must not pass for it."""
+    result = RangeResult.decode(response)
+    if not (isinstance(revision, int) or result.revision_at):
+        raise times_unknown()
+    return result
+
+
 @public
 class Operations:
     """The requests of etcd's API."""
@@ -63,6 +73,12 @@ class Operations:
 
     async def _request(self, kind: Kind, body: bytes, timeout: float | None) -> Any:
         return results.decode(kind, await self._call(kind, body, timeout))
+
+    async def _last(self, when: When, timeout: float | None) -> int:
+        return await last_revision(self._link, when, self._timeout if timeout is None else timeout)
+
+    async def _first(self, when: When, timeout: float | None) -> int:
+        return await first_revision(self._link, when, self._timeout if timeout is None else timeout)
 
     async def _stream(self, kind: Kind, body: bytes) -> AsyncIterator[bytes]:
         """Yields the parts of a response. It tries another member until the first has arrived."""
@@ -129,43 +145,47 @@ class Operations:
         return PutResult.decode(await self._call(Kind.PUT, body, timeout))
 
     async def get(
-        self, key: Data, *, revision: int = 0, serializable: bool = False,
+        self, key: Data, *, revision: When = 0, serializable: bool = False, stamps: bool = False,
         timeout: float | None = None,
     ) -> KeyValue | None:
         """Reads a key, now or at `revision`. Returns None if the key doesn't exist."""
-        body = messages.range_request(key, revision=revision, serializable=serializable)
-        kvs = RangeResult.decode(await self._call(Kind.RANGE, body, timeout)).kvs
+        body = messages.range_request(
+            key, revision=revision, serializable=serializable, stamps=stamps)
+        kvs = _read_at(revision, await self._call(Kind.RANGE, body, timeout)).kvs
         return kvs[0] if kvs else None
 
     async def range(
         self, key: Data, range_end: Data = b"", *, prefix: bool = False, limit: int = 0,
-        revision: int = 0, sort_order: str = "NONE", sort_target: str = "KEY",
+        revision: When = 0, sort_order: str = "NONE", sort_target: str = "KEY",
         serializable: bool = False, keys_only: bool = False, count_only: bool = False,
-        min_mod_revision: int = 0, max_mod_revision: int = 0, min_create_revision: int = 0,
-        max_create_revision: int = 0, timeout: float | None = None,
+        min_mod_revision: When = 0, max_mod_revision: When = 0, min_create_revision: When = 0,
+        max_create_revision: When = 0, stamps: bool = False, timeout: float | None = None,
     ) -> RangeResult:
         """Reads a key or a range.
 
         sort_order: NONE, ASCEND or DESCEND.
         sort_target: KEY, VERSION, CREATE, MODIFY or VALUE.
         count_only: True returns only the number of keys.
-        min_mod_revision: leaves out keys that were last changed before this revision.
-        max_mod_revision: leaves out keys that were changed after this revision, unless it is 0.
-        min_create_revision: leaves out keys that were created before this revision.
-        max_create_revision: leaves out keys that were created after this revision, unless it is 0.
+        min_mod_revision: leaves out keys that were last changed before this revision or time.
+        max_mod_revision: leaves out keys that were changed after it, unless it is 0.
+        min_create_revision: leaves out keys that were created before it.
+        max_create_revision: leaves out keys that were created after it, unless it is 0.
         """
         key, range_end = key_range(key, range_end, prefix)
         body = messages.range_request(
             key, range_end, limit=limit, revision=revision, sort_order=sort_order,
             sort_target=sort_target, serializable=serializable, keys_only=keys_only,
-            count_only=count_only, min_mod_revision=min_mod_revision,
-            max_mod_revision=max_mod_revision, min_create_revision=min_create_revision,
-            max_create_revision=max_create_revision)
-        return RangeResult.decode(await self._call(Kind.RANGE, body, timeout))
+            count_only=count_only, stamps=stamps,
+            min_mod_revision=await self._first(min_mod_revision, timeout),
+            max_mod_revision=await self._last(max_mod_revision, timeout),
+            min_create_revision=await self._first(min_create_revision, timeout),
+            max_create_revision=await self._last(max_create_revision, timeout))
+        return _read_at(revision, await self._call(Kind.RANGE, body, timeout))
 
     async def range_stream(
         self, key: Data, range_end: Data = b"", *, prefix: bool = False, limit: int = 0,
-        revision: int = 0, serializable: bool = False, keys_only: bool = False,
+        revision: When = 0, serializable: bool = False, keys_only: bool = False,
+        stamps: bool = False,
     ) -> AsyncIterator[RangeResult]:
         """Reads a large range in parts, sorted by key. Needs kvnode, or etcd 3.7 or newer.
 
@@ -174,10 +194,23 @@ class Operations:
         """
         key, range_end = key_range(key, range_end, prefix)
         body = messages.range_request(
-            key, range_end, limit=limit, revision=revision, serializable=serializable,
-            keys_only=keys_only)
+            key, range_end, limit=limit, revision=await self._last(revision, None),
+            serializable=serializable, keys_only=keys_only, stamps=stamps)
         async for part in self._stream(Kind.RANGE_STREAM, body):
             yield results.RangePart.decode(part).range
+
+    async def revision_at(self, time: When, *, timeout: float | None = None) -> int:
+        """Returns the last revision at or before a time. Needs kvnode.
+
+        Other methods take a time wherever they take a revision to read at or to start from.
+
+        time: a datetime with a zone, a timedelta (that long ago), or text such as "2h" and
+            "2027-01-05T12:00Z". An int is a revision, and is returned as it is.
+
+        Errors: RequestError if the time is before the oldest history, if a clock that was set back
+        has made it ambiguous, or on etcd. UnavailableError if no member responds in time.
+        """
+        return await self._last(time, timeout)
 
     async def delete(
         self, key: Data, range_end: Data = b"", *, prefix: bool = False, prev_kv: bool = False,
@@ -207,14 +240,15 @@ class Operations:
         return await self._request(Kind.TXN, body, timeout)
 
     async def compact(
-        self, revision: int, *, physical: bool = False, timeout: float | None = None
+        self, revision: When, *, physical: bool = False, timeout: float | None = None
     ) -> results.CompactResult:
         """Discards old history.
 
-        revision: the oldest revision that stays readable.
+        revision: the oldest revision or time that stays readable.
         physical: True waits until the space is free.
         """
-        return await self._request(Kind.COMPACT, message(revision, physical), timeout)
+        body = message(await self._last(revision, timeout), physical)
+        return await self._request(Kind.COMPACT, body, timeout)
 
     async def put_batch(
         self, pairs: Iterable[tuple[Data, Data]], *, one_revision: bool = False,
@@ -242,6 +276,7 @@ class Operations:
     async def publish(
         self, puts: Mapping[Any, Any], deletes: Iterable[Data] = (), *, compared_at: int = 0,
         guards: Iterable[RangeGuard] = (), excluded: Iterable[Sequence[Data]] = (),
+        leases: Mapping[Any, SupportsInt] | None = None, message: str = "",
         timeout: float | None = None,
     ) -> results.BatchResult:
         """Makes up to 100,000 changes or 32 MiB in one revision, or none of them. Needs kvnode.
@@ -254,18 +289,22 @@ class Operations:
             guard fails, the request is refused with the code CONFLICT. 0 writes unconditionally.
         guards: further keys that must not have changed, as `kvnode.client.messages.RangeGuard`.
         excluded: patterns of keys that guards ignore, each like `"/app/*.lock".split("*")`.
+        leases: for those keys of `puts` that get a lease, that lease or its ID.
+        message: why the change is made. It becomes a part of the revision's stamp.
         """
-        body = messages.publish_request(puts, deletes, compared_at, guards, excluded)
+        body = messages.publish_request(
+            puts, deletes, compared_at, guards, excluded, leases, message)
         return await self._request(Kind.PUBLISH, body, timeout)
 
     async def past_events(
-        self, key: Data, range_end: Data = b"", *, prefix: bool = False, start_revision: int = 1
+        self, key: Data, range_end: Data = b"", *, prefix: bool = False, start_revision: When = 1,
+        stamps: bool = False,
     ) -> AsyncIterator[list[results.Event]]:
         """Yields the stored changes of a key or a range up to now, in lists of whole revisions.
 
         Unlike a watch, it ends. Needs kvnode, or etcd 3.5.13 or newer.
 
-        start_revision: the revision of the first event.
+        start_revision: the revision or the time from which on events are wanted.
 
         Errors: CompactedError if that revision is gone. RequestError if the server refuses.
         UnavailableError if no member responds in time.
@@ -273,7 +312,8 @@ class Operations:
         from kvnode.client.replay import replay
 
         key, range_end = key_range(key, range_end, prefix)
-        async for events in replay(self._link, key, range_end, start_revision or 1, self._timeout):
+        start = await self._first(start_revision or 1, None)
+        async for events in replay(self._link, key, range_end, start, stamps, self._timeout):
             yield events
 
     # --- leases -----------------------------------------------------------------------------------
@@ -368,13 +408,14 @@ class Operations:
         return await self._request(Kind.HASH, b"", timeout)
 
     async def hash_kv(
-        self, revision: int = 0, *, timeout: float | None = None
+        self, revision: When = 0, *, timeout: float | None = None
     ) -> results.HashKVResult:
         """Hashes the member's history.
 
-        revision: the last revision to include. 0 includes all.
+        revision: the last revision or time to include. 0 includes all.
         """
-        return await self._request(Kind.HASH_KV, message(revision), timeout)
+        body = message(await self._last(revision, timeout))
+        return await self._request(Kind.HASH_KV, body, timeout)
 
     async def snapshot(self) -> AsyncIterator[results.SnapshotPart]:
         """Streams a snapshot of the member's whole storage.

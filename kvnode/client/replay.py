@@ -17,13 +17,14 @@ _QUIET_SECONDS = 0.05
 
 
 async def replay(
-    link: Link, key: bytes, range_end: bytes, start_revision: int, timeout: float | None
+    link: Link, key: bytes, range_end: bytes, start_revision: int, stamps: bool,
+    timeout: float | None,
 ) -> AsyncIterator[list[Event]]:
     """Yields events in whole revisions, up to the revision that is current when it starts."""
     probe = range_request(key, count_only=True)
     last = (await link.request(Kind.RANGE, probe, timeout)).revision
     stream = WatchStream(link, timeout, shared=False)
-    async with AsyncWatch(stream, key, range_end, start_revision) as watch:
+    async with AsyncWatch(stream, key, range_end, start_revision, stamps=stamps) as watch:
         while watch.revision < last:
             try:
                 events = await watch.take(_QUIET_SECONDS)

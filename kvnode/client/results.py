@@ -11,10 +11,12 @@ of classes is a message that holds one of them.
 from __future__ import annotations
 
 from collections.abc import Sequence
+from datetime import datetime
 from typing import Any, ClassVar, Literal, Self, dataclass_transform
 
 from kvnode._core.codec.results import KINDS, Shape
 from kvnode.base.codes import Kind
+from kvnode.base.times import from_ms
 
 Unsigned = int
 
@@ -95,8 +97,28 @@ class Response(Result):
 # --- keys -----------------------------------------------------------------------------------------
 
 
-class KeyValue(Result):
-    """A key at one revision. `lease` is 0 if it has no lease."""
+class Stamp(Result):
+    """When a revision was written, by whom, and why. `time_ms` is Unix time by the leader's clock.
+
+    `kind` says what `author` is. An ADDRESS is not verified, and a lease's EXPIRY has no author.
+    """
+
+    time_ms: int
+    author: str
+    kind: Literal["UNKNOWN", "USER", "CERTIFICATE", "ADDRESS", "EXPIRY"]
+    message: str
+
+    @property
+    def time(self) -> datetime:
+        """The time in UTC."""
+        return from_ms(self.time_ms)
+
+
+class KeyValue(Result, numbers=(1, 2, 3, 4, 5, 6, 1000)):
+    """A key at one revision. `lease` is 0 if it has no lease.
+
+    `stamp` is None unless it was requested, and also on etcd and for migrated data.
+    """
 
     key: bytes
     create_revision: int
@@ -104,14 +126,25 @@ class KeyValue(Result):
     version: int
     value: bytes
     lease: int
+    stamp: Stamp | None
 
 
-class RangeResult(Response):
-    """`count` is the number of keys in the range. `more` is set if the limit cut `kvs` short."""
+class RangeResult(Response, numbers=(1, 2, 3, 4, 1000)):
+    """`count` is the number of keys in the range. `more` is set if the limit cut `kvs` short.
+
+    After a read at a time, `revision_at` is the revision that was read. Otherwise it is 0.
+    """
 
     kvs: list[KeyValue]
     more: bool
     count: int
+    revision_at: int
+
+
+class RevisionAtResult(Response):
+    """`revision_at` is the last revision at or before the requested time."""
+
+    revision_at: int
 
 
 class PutResult(Response):
@@ -401,6 +434,7 @@ RESULTS: dict[int, type[Response]] = {
     Kind.HASH_KV: HashKVResult, Kind.SNAPSHOT: SnapshotPart, Kind.AUTH_STATUS: AuthStatusResult,
     Kind.AUTHENTICATE: AuthenticateResult, Kind.USER_GET: UserResult, Kind.USER_LIST: UsersResult,
     Kind.ROLE_GET: RoleResult, Kind.ROLE_LIST: RolesResult, Kind.END_SESSIONS: EndSessionsResult,
+    Kind.REVISION_AT: RevisionAtResult,
     **dict.fromkeys((
         Kind.AUTH_ENABLE, Kind.AUTH_DISABLE, Kind.USER_ADD, Kind.USER_DELETE,
         Kind.USER_CHANGE_PASSWORD, Kind.USER_GRANT_ROLE, Kind.USER_REVOKE_ROLE, Kind.ROLE_ADD,

@@ -32,12 +32,14 @@ from kvnode.base.errors import (
     RequestError,
     StoreReplacedError,
 )
+from kvnode.base.times import When
 from kvnode.client.arguments import public
 from kvnode.client.futures import wait_next
 from kvnode.client.link import CLOSED, ConnectionLost, Link, Stream
-from kvnode.client.messages import message, range_request
+from kvnode.client.messages import STAMPS, message, range_request
 from kvnode.client.resource import AsyncResource
 from kvnode.client.results import Event, Header, WatchResult
+from kvnode.client.revision_lookup import first_revision
 
 WAITING_BYTES_MAX = 64 << 20
 """A watch buffers this much for a slow reader. Then it pauses until everything has been read."""
@@ -227,9 +229,9 @@ class AsyncWatch(AsyncResource, AsyncIterator[Event]):
     """
 
     def __init__(
-        self, stream: WatchStream, key: bytes, range_end: bytes = b"", start_revision: int = 0,
+        self, stream: WatchStream, key: bytes, range_end: bytes = b"", start_revision: When = 0,
         puts: bool = True, deletes: bool = True, prev_kv: bool = False,
-        timeout: float | None = None,
+        timeout: float | None = None, stamps: bool = False,
     ) -> None:
         self.id = 0             # its ID on the stream, or 0 if it is not on the stream
         self.created_at = 0     # the store's revision when the member created it, or 0
@@ -238,7 +240,9 @@ class AsyncWatch(AsyncResource, AsyncIterator[Event]):
         self._key, self._range_end = key, range_end
         self._options = puts, deletes, prev_kv
         self._timeout = timeout
-        self._next = start_revision
+        self._stamps = STAMPS if stamps else b""
+        self._start = start_revision
+        self._next = start_revision if isinstance(start_revision, int) else 0
         self._cluster_id = 0
         self._seen = 0          # the highest revision that the store is known to have had
         self._events: deque[Event] = deque()
@@ -301,7 +305,8 @@ class AsyncWatch(AsyncResource, AsyncIterator[Event]):
         """Turns "from now" into a revision."""
         if not self._next:
             header = await self._read_header(self._stream.timeout)
-            self._next = self._next or header.revision + 1
+            start = await first_revision(self._link, self._start, self._stream.timeout)
+            self._next = self._next or start or header.revision + 1
 
     async def _read_header(self, timeout: float | None) -> Header:
         """Returns the header of a linearizable read."""
@@ -364,7 +369,8 @@ class AsyncWatch(AsyncResource, AsyncIterator[Event]):
         puts, deletes, prev_kv = self._options
         filters = (b"" if puts else b"\0") + (b"" if deletes else b"\1")
         return message(message(
-            self._key, self._range_end, self._next, True, filters, prev_kv, self.id, True))
+            self._key, self._range_end, self._next, True, filters, prev_kv, self.id, True
+        ) + self._stamps)
 
     def _on_events(self, response: WatchResult, size: int) -> None:
         """Handles events, a fragment of events, or a progress notification."""
@@ -374,7 +380,7 @@ class AsyncWatch(AsyncResource, AsyncIterator[Event]):
         if not self._events and not self._partial:
             self._waiting_bytes = 0
         *_, prev_kv = self._options
-        key_values = len(response.events) * (1 + prev_kv)
+        key_values = len(response.events) * (1 + prev_kv) * (2 if self._stamps else 1)
         self._waiting_bytes += size + key_values * KEY_VALUE_BYTES
         self._seen = max(self._seen, response.revision)
         events = self._partial

@@ -30,5 +30,7 @@ def test_examples_print_the_documented_output(
     session = {"__name__": "__main__"}
     with server(tmp_path / "data") as running:
         for code, printed in examples:
+            if server is Etcd and "This needs kvnode" in code:
+                continue
             exec(code.replace("127.0.0.1:2379", running.address), session)
             assert capsys.readouterr().out == printed, code
