@@ -14,6 +14,7 @@ from contextlib import suppress
 from types import SimpleNamespace
 from typing import Any, NamedTuple
 
+from kvnode.base.times import parse_when
 from kvnode.cli.fault import EXIT_ARGS, Fault
 
 INT64_MIN, INT64_MAX = -(1 << 63), (1 << 63) - 1
@@ -88,6 +89,11 @@ def number(
         return int(text)
 
     return Flag(names, help, default, "INT", parse=parse)
+
+
+def when(names: str, help: str) -> Flag:
+    """Returns a flag that accepts a revision or a time. Its value is an int or a datetime."""
+    return Flag(names, help, 0, "WHEN", parse=parse_when)
 
 
 def parse_int64(text: str | bytes, error: Fault, base: int = 10) -> int:

@@ -12,7 +12,7 @@ from typing import Any
 
 from kvnode.base.codes import Kind
 from kvnode.cli.fault import EXIT_ARGS, EXIT_FEATURE, Fault
-from kvnode.cli.flags import Args, Flag, number, parse_int64, positional, refuse_both, switch
+from kvnode.cli.flags import Args, Flag, number, parse_int64, positional, refuse_both, switch, when
 from kvnode.cli.printing import report, write_line
 from kvnode.cli.session import COMMAND_SECONDS, client_command, connect, output
 from kvnode.client import messages
@@ -43,7 +43,7 @@ CONSISTENCY = Flag("consistency", "Linearizable (l) or serializable (s)  [l]", "
     Flag("order", "Order of results: ASCEND or DESCEND", choices=("ASCEND", "DESCEND")),
     switch("prefix", "Get keys with matching prefix"),
     switch("print-value-only", "Only write values (with -w simple)"),
-    number("rev", "Specify the kv revision"),
+    when("rev at", "Read at a revision, or at a time such as 2027-01-05T12:00Z or 2h (ago)"),
     Flag("sort-by", "CREATE, KEY, MODIFY, VALUE or VERSION",
          choices=("CREATE", "KEY", "MODIFY", "VALUE", "VERSION")),
     switch("stream", "Read a large range in chunks"),
@@ -54,6 +54,7 @@ def get(args: Args) -> None:
     kvnode get greeting
     kvnode get --prefix /registry/ --keys-only --limit 10
     kvnode get greeting --rev 42 -w json
+    kvnode get greeting --at 2h
     """
     options = _range_options(args)
     out = output(args, "table")
@@ -67,6 +68,8 @@ def get(args: Args) -> None:
 
 def get_body(args: Args) -> bytes:
     """Encodes the RangeRequest for the arguments of `get`."""
+    if not isinstance(args.rev, int):
+        raise Fault("a transaction can't read at a time", EXIT_ARGS, "give --rev a revision")
     return messages.range_request(**_range_options(args))
 
 
@@ -104,7 +107,7 @@ def _range_options(args: Args) -> dict[str, Any]:
         "key": key,
         "range_end": end,
         "limit": args.limit,
-        "revision": max(0, args.rev),
+        "revision": max(0, args.rev) if isinstance(args.rev, int) else args.rev,
         "sort_order": order,
         "sort_target": target,
         "serializable": serializable,

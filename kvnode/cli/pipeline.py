@@ -1,4 +1,4 @@
-"""The commands `validate`, `diff`, `import`, `history`, `revert`, `rollback`, `export` and `du`.
+"""The commands that kvnode.pipeline serves: `import`, `diff`, `history`, `du` and their relatives.
 
 `kvnode.pipeline` is imported only when a command runs, because it needs the `import` extra.
 """
@@ -19,7 +19,7 @@ from typing import TYPE_CHECKING, Any, cast
 
 from kvnode.base.codes import Code
 from kvnode.base.errors import RequestError
-from kvnode.base.limits import REQUEST_BYTES_CEILING, REQUEST_BYTES_DEFAULT
+from kvnode.base.limits import MESSAGE_BYTES_MAX, REQUEST_BYTES_CEILING, REQUEST_BYTES_DEFAULT
 from kvnode.cli.fault import (
     EXIT_ARGS,
     EXIT_INPUT,
@@ -29,16 +29,18 @@ from kvnode.cli.fault import (
     EXIT_UNKNOWN,
     Fault,
 )
-from kvnode.cli.flags import Args, Flag, choice, command, number, positional, switch
+from kvnode.cli.flags import Args, Flag, choice, command, number, positional, switch, when
 from kvnode.cli.printing import report, write_line
 from kvnode.cli.session import GLOBAL, client_command, connect, output
 
 if TYPE_CHECKING:
+    from kvnode.base.times import When
     from kvnode.cli.pipeline_output import Display
     from kvnode.client.client import Client
     from kvnode.pipeline import Files, Plan, Result, Usage
 
 _CALL_SECONDS = 30.0
+_A_WHEN = "a revision, or a time such as 2027-01-05T12:00Z or 2h (ago)"
 _NOT_IN_UNDO = ("password", "auth_jwt_token", "write_out")
 
 
@@ -46,6 +48,12 @@ def _parse_max_deletes(text: str) -> str:
     from kvnode.pipeline.deletions import parse_limit
 
     parse_limit(text)
+    return text
+
+
+def _parse_message(text: str) -> str:
+    if re.search("[\ud800-\udfff]", text) or len(text.encode()) > MESSAGE_BYTES_MAX:
+        raise ValueError(f"must be UTF-8 of at most {MESSAGE_BYTES_MAX:,} bytes")
     return text
 
 
@@ -94,6 +102,7 @@ _SOURCE_FLAGS = (
     choice("on-error", "What to do with an invalid record: fail or skip  [fail]", ("fail", "skip")),
     Flag("from", "Read from the store at these endpoints instead of from files", None, "URLS"),
     Flag("from-prefix", "Where the keys are in that store  [--prefix]", None, parse=os.fsencode),
+    when("from-at", "The revision or time to read in that store  [now]"),
     Flag("from-user", "User for that store", "", "NAME[:PASSWORD]"),
     Flag("from-cacert", "CA certificates for verifying that store", "", "FILE"),
     Flag("from-cert", "Client certificate for that store", "", "FILE"),
@@ -107,6 +116,7 @@ _SAFEGUARD_FLAGS = (
     switch("no-atomic", "Write in several revisions, which allows changes of any size"),
 )
 _WRITE_FLAGS = (
+    Flag("message m", "Why the change is made; `kvnode history` shows it", parse=_parse_message),
     *_SAFEGUARD_FLAGS,
     switch("dry-run", "Print the diff and check the safeguards, but write nothing"),
     _SHOW_VALUES,
@@ -137,27 +147,38 @@ def validate(args: Args) -> None:
     write_line(f"valid; {found.keys:,} key{'s' * (found.keys != 1)}")
 
 
-@client_command("[PATH|-]...", *_TARGET_FLAGS, *_SOURCE_FLAGS, *_SAFEGUARD_FLAGS, _SHOW_VALUES)
+@client_command(
+    "[PATH|-]...", *_TARGET_FLAGS, *_SOURCE_FLAGS, *_SAFEGUARD_FLAGS, _SHOW_VALUES,
+    when("rev at", f"Compare with the prefix as it was at {_A_WHEN}"),
+)
 def diff(args: Args) -> int:
     """Lists the keys that `kvnode import` would add (+), change (~) and delete (-).
 
     kvnode diff config/ --prefix /shop/ --prune
     kvnode diff --from http://staging:2379 --prefix /shop/ --show-values
+    kvnode diff --prefix /shop/ --at 2h
 
+    With --at and without a source, it lists what has changed in the store since then.
     It needs only read permission. Pass the revision that it prints to `import --if-revision`.
 
     Exit status: 0 no difference; 1 different; 2 an error, records were skipped, or `import` with
     these flags would refuse.
     """
-    from kvnode.pipeline import PipelineError
+    from kvnode.pipeline import PipelineError, plan_since
 
     with _session(args) as (client, display):
-        plan = _plan_import(args, client, display)
+        if args.rev and not args.positional and getattr(args, "from") is None:
+            plan = plan_since(client, prefix=args.prefix, since=args.rev, exclude=_patterns(args),
+                              progress=display.progress)
+            display.remarks(plan)
+        else:
+            plan = _plan_import(args, client, display, args.rev)
         display.diff(plan, args.show_values)
     if plan.skipped:
         raise Fault("the diff is incomplete, because invalid records were skipped")
     try:
-        plan.check(**_safeguards(args))
+        if not args.rev:    # nothing can be imported into the past
+            plan.check(**_safeguards(args))
     except PipelineError as error:
         raise Fault(f"`kvnode import` would refuse this: {error}") from None
     return 1 if plan.summary.total else 0
@@ -170,7 +191,7 @@ def diff(args: Args) -> int:
 def import_command(args: Args) -> int:
     """Publishes files, folders, standard input (-) or another store under a prefix.
 
-    kvnode import config/ --prefix /shop/ --prune
+    kvnode import config/ --prefix /shop/ --prune -m "Raise the pool size"
     kvnode import defaults.yml production.yml --prefix /shop/ --override
     consul kv export | kvnode import - --format consul --prefix /consul/
 
@@ -208,11 +229,12 @@ def revert(args: Args) -> None:
         _apply(args, plan, display)
 
 
-@client_command("", number("to", "The revision to return to"), *_TARGET_FLAGS, *_WRITE_FLAGS)
+@client_command("", when("to", f"Return to {_A_WHEN}"), *_TARGET_FLAGS, *_WRITE_FLAGS)
 def rollback(args: Args) -> None:
-    """Returns a prefix to an earlier revision, by writing a new one.
+    """Returns a prefix to an earlier revision or time, by writing a new revision.
 
     kvnode rollback --prefix /shop/ --to 41 --dry-run
+    kvnode rollback --prefix /shop/ --to 2027-01-05T12:00Z -m "The pool was too large"
 
     Keys that were created since are deleted, unless they are leased or excluded. The exit
     statuses are those of `kvnode import`.
@@ -227,18 +249,50 @@ def rollback(args: Args) -> None:
         _apply(args, plan, display)
 
 
-@client_command("", *_TARGET_FLAGS, number("limit", "List only the newest revisions", 0, 0))
+@client_command(
+    "", *_TARGET_FLAGS, number("limit", "List only the newest revisions", 0, 0),
+    Flag("author", "List only the revisions of this user, certificate or address", None, "NAME"),
+    when("since", f"Begin with {_A_WHEN}"),
+    when("until at", "End with this revision or time"),
+)
 def history(args: Args) -> None:
-    """Lists the revisions that changed a prefix, the newest first.
+    """Lists the revisions that changed a prefix, with time, author and message, the newest first.
 
     kvnode history --prefix /shop/ --limit 10
+    kvnode history --prefix /shop/ --author alice --since 7d -w json
+
+    If a part of the period has been compacted, it lists the rest and exits with 1.
     """
     from kvnode import pipeline
 
     positional(args, 0, "history takes no arguments", "use --prefix")
     with _session(args) as (client, display):
-        display.history(pipeline.history(client, prefix=args.prefix, exclude=_patterns(args),
-                                         limit=args.limit or None, progress=display.progress))
+        found = pipeline.history(
+            client, prefix=args.prefix, exclude=_patterns(args), limit=args.limit or None,
+            since=args.since, until=args.until, author=args.author, progress=display.progress)
+        display.history(found, filtered=bool(args.since or args.until or args.author is not None))
+    if args.since and found.compacted and not 0 < args.limit == len(found.revisions):
+        raise Fault("the list is incomplete, because the period begins before the oldest history",
+                    hint=f"--since {found.compacted} lists all that is left")
+
+
+@client_command("[KEY]", *_TARGET_FLAGS, when("rev at", f"Read at {_A_WHEN}"))
+def blame(args: Args) -> None:
+    """Lists each key with the revision, time, author and message of its last change.
+
+    kvnode blame --prefix /shop/
+    kvnode blame /shop/db/pool --at 2h -w json
+
+    A key keeps its time and author through compaction.
+    """
+    from kvnode import pipeline
+
+    key = "".join(positional(args, 0, "blame takes one key", "use --prefix for more", optional=1))
+    args.no_progress |= sys.stdout.isatty()     # a bar would mix with the data
+    with _session(args) as (client, display):
+        display.blame(pipeline.blame(
+            client, prefix=args.prefix, key=os.fsencode(key), exclude=_patterns(args),
+            revision=args.rev, progress=display.progress))
 
 
 @client_command(
@@ -246,13 +300,13 @@ def history(args: Args) -> None:
     Flag("format", "jsonl, yaml, json or files  [by extension, or jsonl]", None, "WORD"),
     Flag("output o", "File to write, or a new folder for --format files  [-]", "-", "PATH"),
     _LISTS,
-    number("rev", "The revision to export  [the current one]", 0, 0),
+    when("rev at", f"Export the keys as they were at {_A_WHEN}"),
 )
 def export(args: Args) -> None:
     """Writes the keys under a prefix as they are at one revision, except leased keys.
 
     kvnode export --prefix /shop/ > shop.jsonl
-    kvnode export --prefix /shop/ --format files --output shop/
+    kvnode export --prefix /shop/ --at 7d --format files --output shop/
 
     Names are relative to the prefix, so give --prefix again when you import them.
     """
@@ -357,16 +411,17 @@ def _parse_revisions(text: str) -> range:
                 EXIT_ARGS, "`kvnode history` lists the revisions")
 
 
-def _plan_import(args: Args, client: Client, display: Display) -> Plan:
+def _plan_import(args: Args, client: Client, display: Display, revision: When = 0) -> Plan:
     from kvnode import pipeline
 
     source: pipeline.Files | pipeline.Store
     with ExitStack() as stack:
         if getattr(args, "from") is not None:
             positional(args, 0, "give either files or --from, not both")
-            source = pipeline.Store(stack.enter_context(_connect_source(args)), args.from_prefix)
-        elif args.from_prefix is not None:
-            raise Fault("--from-prefix needs --from", EXIT_ARGS)
+            source = pipeline.Store(
+                stack.enter_context(_connect_source(args)), args.from_prefix, args.from_at)
+        elif args.from_prefix is not None or args.from_at:
+            raise Fault(f"--from-{'at' if args.from_at else 'prefix'} needs --from", EXIT_ARGS)
         else:
             source = _files(args)
         with _source_faults():
@@ -374,7 +429,7 @@ def _plan_import(args: Args, client: Client, display: Display) -> Plan:
                 client, source, prefix=args.prefix, prune=args.prune, exclude=_patterns(args),
                 skip_existing=args.skip_existing, override=args.override, schema=args.schema,
                 skip_invalid=args.on_error == "skip", max_record_bytes=args.max_record_bytes,
-                progress=display.progress)
+                revision=revision, progress=display.progress)
     display.remarks(plan)
     return plan
 
@@ -436,7 +491,8 @@ def _apply(args: Args, plan: Plan, display: Display) -> None:
     handler = signal.signal(signal.SIGTERM, signal.default_int_handler)
     succeeded = False
     try:
-        plan.apply(**safeguards, max_rate=args.max_rate, save_previous=args.save_previous)
+        plan.apply(**safeguards, max_rate=args.max_rate, save_previous=args.save_previous,
+                   message=args.message)
         succeeded = True
     except UnknownOutcomeError as error:
         raise Fault(str(error), EXIT_UNKNOWN, f"`kvnode history` shows what was written after "

@@ -6,20 +6,23 @@ import base64
 import json
 import os
 import sys
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from difflib import unified_diff
-from itertools import islice
+from itertools import chain, islice, pairwise
 from typing import Any
 
 from kvnode.cli.cluster_view import human_bytes
 from kvnode.cli.printing import discard_output, report, write_line
-from kvnode.pipeline import Change, Exported, History, Plan, Result, Size, Summary, Usage
+from kvnode.client.results import KeyValue, Stamp
+from kvnode.pipeline import Change, Exported, History, Plan, Result, Size, Summary, Usage, stamps
 from kvnode.pipeline.keys import printable
 
 _SIGNS = {"added": "+", "changed": "~", "deleted": "-"}
 _COLOURS = {"+": 32, "~": 33, "-": 31}
 _HISTORY_KEYS = 3
 _SHOWN_KEY_BYTES = 200
+_ALIGNED_KEYS = 1000            # `blame` aligns its columns in blocks of so many lines
+_ALIGNED_WIDTH_MAX = 60
 _DIFF_PAIRS_MAX = 250_000       # of lines; in the worst case, difflib takes cubic time
 
 
@@ -87,6 +90,8 @@ class Display:
             discard_output()
             report(f"Warning: cannot print the result ({error.strerror}): {_counts_text(result)}; "
                    f"revision {result.revision}")
+        if result.message_lost:
+            report("Warning: the message is not stored, because this server is not kvnode")
 
     def _write_result(self, result: Result, undo_command: str | None) -> None:
         if self._as_json:
@@ -104,21 +109,43 @@ class Display:
         if undo_command:
             write_line(f"To undo: {undo_command}")
 
-    def history(self, history: History) -> None:
-        """Prints each revision with its first keys."""
+    def history(self, history: History, filtered: bool) -> None:
+        """Prints each revision with its stamp and its first keys."""
         self.remove_bar()
+        if count := history.unknown:
+            report(f"Note: {count:,} left out because the time or the author is unknown")
         if self._as_json:
             write_line(_json({"compacted": history.compacted, "revisions": [
-                {"revision": one.revision, **_counts(one), "first_keys": _first_keys(one)}
+                {"revision": one.revision, **stamps.as_json(one.stamp), **_counts(one),
+                 "first_keys": _first_keys(one)}
                 for one in history.revisions]}))
             return
         for one in history.revisions:
-            write_line(f"revision {one.revision}: {_counts_text(one)}")
-            self._write_keys(one, _HISTORY_KEYS, indent="  ")
+            write_line(_heading(one.revision, one.stamp))
+            self._write_keys(one, _HISTORY_KEYS, "  ", f"; in all {_counts_text(one)}")
         if history.compacted:
             report(f"Note: the history before revision {history.compacted} has been compacted")
         elif not history.revisions:
-            report("Note: no revision has changed a key under this prefix")
+            report("Note: no revision matches the filters" if filtered
+                   else "Note: no revision has changed a key under this prefix")
+
+    def blame(self, keys: Iterator[KeyValue]) -> None:
+        """Prints each key with the stamp of its last change."""
+        block = [*islice(keys, _ALIGNED_KEYS)]      # an error comes before any output
+        if self._as_json:
+            _write_json_rows({}, "keys", (
+                {**_field("key", one.key), "revision": one.mod_revision,
+                 **stamps.as_json(one.stamp)} for one in chain(block, keys)))
+            return
+        if not block:
+            self.remove_bar()
+            report("Note: no key matches; for a folder, use --prefix")
+        while block:
+            names = [printable(one.key) for one in block]
+            width = min(max(map(len, names)), _ALIGNED_WIDTH_MAX)
+            for name, one in zip(names, block, strict=True):
+                write_line(f"{name:{width}}  {_heading(one.mod_revision, one.stamp)}")
+            block = [*islice(keys, _ALIGNED_KEYS)]
 
     def exported(self, exported: Exported) -> None:
         """Reports an export on standard error, because standard output may hold its data."""
@@ -143,16 +170,21 @@ class Display:
             report("Warning: history is not counted, because the store was compacted again and "
                    "again while it was read", "save a snapshot, and use `kvnode du --snapshot`")
 
-    def _write_keys(self, summary: Summary, count: int, indent: str = "") -> None:
+    def _write_keys(self, summary: Summary, count: int, indent: str = "", end: str = "") -> None:
         for action, key in summary.first_keys[:count]:
             self._write_signed(_SIGNS[action], printable(key), indent)
         if summary.total > count:
-            write_line(f"{indent}... and {summary.total - count:,} more")
+            write_line(f"{indent}... and {summary.total - count:,} more{end}")
 
     def _write_signed(self, sign: str, text: str, indent: str = "") -> None:
         line = f"{indent}{sign} {text}"
         coloured = self._with_colour and sign in _COLOURS
         write_line(f"\x1b[{_COLOURS[sign]}m{line}\x1b[0m" if coloured else line)
+
+
+def _heading(revision: int, stamp: Stamp | None) -> str:
+    parts = (text(stamp) for text in (stamps.time_text, stamps.author_text, stamps.message_text))
+    return "  ".join([f"revision {revision}", *filter(None, parts)])
 
 
 def _report_leased(count: int) -> None:
@@ -207,14 +239,21 @@ def _value_lines(change: Change) -> Iterator[tuple[str, str]]:
 
 
 def _write_json_diff(plan: Plan, show_values: bool) -> None:
-    """Prints one JSON object with a line for each change, so that it is never all in memory."""
-    head = {"revision": plan.revision, **_counts(plan.summary), "unchanged": plan.unchanged}
-    write_line(json.dumps(head).removesuffix("}") + ', "changes": [')
-    for number, change in enumerate(plan.changes(), 1):
-        row = {"action": change.action, **_field("key", change.key)}
+    def row(change: Change) -> dict[str, str]:
+        fields = {"action": change.action, **_field("key", change.key)}
         if show_values:
-            row |= _field("previous", change.previous) | _field("value", change.value)
-        write_line(_json(row) + ("," if number < plan.summary.total else ""))
+            fields |= _field("previous", change.previous) | _field("value", change.value)
+        return fields
+
+    head = {"revision": plan.revision, **_counts(plan.summary), "unchanged": plan.unchanged}
+    _write_json_rows(head, "changes", map(row, plan.changes()))
+
+
+def _write_json_rows(head: dict[str, Any], name: str, rows: Iterable[object]) -> None:
+    """Prints one JSON object with a line for each row, so that it is never all in memory."""
+    write_line(json.dumps(head | {name: []}).removesuffix("]}"))
+    for row, following in pairwise(chain(rows, [None])):
+        write_line(_json(row) + ("" if following is None else ","))
     write_line("]}")
 
 

@@ -13,7 +13,7 @@ from functools import partial
 
 from kvnode.base.errors import RequestError, StoreReplacedError
 from kvnode.cli.fault import EXIT_ARGS, EXIT_INPUT, EXIT_INTERRUPTED, Fault
-from kvnode.cli.flags import Args, Command, number, switch
+from kvnode.cli.flags import Args, Command, switch, when
 from kvnode.cli.formats import quote
 from kvnode.cli.output import Output
 from kvnode.cli.printing import report, write_line
@@ -26,7 +26,7 @@ from kvnode.client.watch import AsyncWatch, WatchStream
 
 FLAGS = (
     switch("prefix", "Watch all keys that start with KEY"),
-    number("rev", "Revision to start from"),
+    when("rev", "Revision or time to start from"),
     switch("prev-kv", "Also print the previous key-value pair"),
     switch("progress-notify", "Print the server's progress notifications"),
 )

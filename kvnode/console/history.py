@@ -54,7 +54,7 @@ class History:
             start = max(1, now - window)
             found = pipeline.history(
                 self._client, prefix=path if folder else b"", key=b"" if folder else path,
-                start_revision=start, limit=limit + 1, progress=progress)
+                since=start, limit=limit + 1, progress=progress)
             if len(found.revisions) > limit or found.compacted or start == 1:
                 break
             window *= _WINDOW_GROWTH

@@ -14,6 +14,7 @@ The data flows through these modules:
     reversal                   or find the changes that undo some revisions
     plans, deletions, writer   check the safeguards, and write the changes
     lost_writes                find out what became of a write without a response
+    revisions, stamps          list who changed what and when, and put that into words
     disk_usage                 `kvnode du`: find out what fills a prefix
 """
 
@@ -28,13 +29,13 @@ from kvnode.pipeline.disk_usage import Size, Usage, usage
 from kvnode.pipeline.errors import ConflictError, PipelineError, Problem, SourceError
 from kvnode.pipeline.exports import Exported, export
 from kvnode.pipeline.files import Files
-from kvnode.pipeline.plans import Plan, plan, plan_revert, plan_rollback
-from kvnode.pipeline.revisions import History, Revision, compare_revisions, history
+from kvnode.pipeline.plans import Plan, plan, plan_revert, plan_rollback, plan_since
+from kvnode.pipeline.revisions import History, Revision, blame, compare_revisions, history
 from kvnode.pipeline.sources import Store, Validated, validate
 
 __all__ = [
     "Change", "ConflictError", "Exported", "Files", "History", "PartialWriteError", "PipelineError",
     "Plan", "Problem", "Result", "Revision", "Size", "SourceError", "Store", "Summary",
-    "UnknownOutcomeError", "Usage", "Validated", "compare_revisions", "export", "history", "plan",
-    "plan_revert", "plan_rollback", "usage", "validate",
+    "UnknownOutcomeError", "Usage", "Validated", "blame", "compare_revisions", "export", "history",
+    "plan", "plan_revert", "plan_rollback", "plan_since", "usage", "validate",
 ]

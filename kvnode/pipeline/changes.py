@@ -66,6 +66,8 @@ class Result(Summary):
     """The revision before the first write. It equals `revision` if nothing was written."""
     prefix: bytes
     """The plan's prefix, or else the folder that holds all changes, if there is one."""
+    message_lost: bool = False
+    """Whether changes were written without their message, because the server can't store one."""
 
 
 def count_changes(summary: Summary, changes: list[Change]) -> None:

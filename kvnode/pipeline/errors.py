@@ -4,8 +4,11 @@ from __future__ import annotations
 
 import re
 from dataclasses import dataclass, field
+from datetime import datetime
 
 from kvnode.base.errors import CallerError
+from kvnode.base.times import When
+from kvnode.client.arguments import when
 
 _NAME_CHARACTERS_MAX = 250
 
@@ -59,6 +62,16 @@ def check_revision(name: str, revision: int) -> None:
     """Raises TypeError unless the argument `name` is a whole number."""
     if isinstance(revision, bool) or not hasattr(revision, "__index__"):
         raise TypeError(f"{name} must be an int, not {type(revision).__name__}")
+
+
+def check_when(name: str, value: When) -> int | datetime:
+    """Returns a revision, or a time as a datetime. Errors: TypeError, PipelineError."""
+    try:
+        return when(value)
+    except TypeError as error:
+        raise TypeError(f"{name} {error}") from None
+    except ValueError as error:
+        raise PipelineError(f"{name} {error}") from None
 
 
 def place(source: str, line: int, column: int = 0) -> str:

@@ -15,6 +15,7 @@ from tempfile import TemporaryDirectory
 from typing import BinaryIO
 
 from kvnode.base.folders import names_in
+from kvnode.base.times import When
 from kvnode.client.client import Client
 from kvnode.client.messages import Data
 from kvnode.pipeline.collector import Collector, Record
@@ -48,7 +49,7 @@ class Exported:
 
 def export(
     client: Client, output: PathName | BinaryIO, *, prefix: Data = "", format: str | None = None,
-    revision: int = 0, exclude: Data | Iterable[Data] = (), lists: str = "json",
+    revision: When = 0, exclude: Data | Iterable[Data] = (), lists: str = "json",
     progress: Progress = no_progress,
 ) -> Exported:
     """Writes the keys under a prefix, except those with a lease.
@@ -56,7 +57,7 @@ def export(
     output: a binary file or a path. A path appears only when it is complete, and only its owner can
         read it. For the format `files` it is a folder, which must be new or empty.
     format: jsonl, yaml, json or files. The default follows the path's extension, or is jsonl.
-    revision: the revision to export, or 0 for the current one.
+    revision: the revision or the time to export, or 0 for the current one.
     lists: how the keys hold lists, as for `Files`. YAML and JSON get them back as lists.
     exclude, progress: as for `plan`.
 

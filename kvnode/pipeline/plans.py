@@ -10,10 +10,11 @@ from dataclasses import replace
 
 from kvnode.base.errors import reason_of
 from kvnode.base.limits import REQUEST_BYTES_DEFAULT
+from kvnode.base.times import When
 from kvnode.client.client import Client
 from kvnode.client.messages import Data
 from kvnode.pipeline.changes import Change, PartialWriteError, Result, Summary, UnknownOutcomeError
-from kvnode.pipeline.collector import Contents
+from kvnode.pipeline.collector import Collector, Contents
 from kvnode.pipeline.comparison import Comparison, Target
 from kvnode.pipeline.deletions import MaxDeletes, check_limit, check_prune
 from kvnode.pipeline.errors import ConflictError, PipelineError, check_revision, check_switches
@@ -24,8 +25,8 @@ from kvnode.pipeline.progress import Progress, no_progress
 from kvnode.pipeline.reversal import Reversal, Revisions, read_steps
 from kvnode.pipeline.saved_copy import SavedCopy
 from kvnode.pipeline.schema import Schema
-from kvnode.pipeline.sources import Source, Store, read_source
-from kvnode.pipeline.store_reader import StoreReader
+from kvnode.pipeline.sources import Source, Store, read_source, read_store
+from kvnode.pipeline.store_reader import StoreReader, find_revision
 from kvnode.pipeline.writer import Writer, check_atomic_size
 
 RETRIES_MAX = 5
@@ -34,7 +35,7 @@ RETRIES_MAX = 5
 def plan(
     client: Client, source: Source, *, prefix: Data = "", prune: bool = False,
     exclude: Data | Iterable[Data] = (), skip_existing: bool = False, override: bool = False,
-    skip_invalid: bool = False, max_record_bytes: int = REQUEST_BYTES_DEFAULT, revision: int = 0,
+    skip_invalid: bool = False, max_record_bytes: int = REQUEST_BYTES_DEFAULT, revision: When = 0,
     schema: Schema | None = None, progress: Progress = no_progress,
 ) -> Plan:
     """Reads a whole source, and compares it with a prefix of the store. It writes nothing.
@@ -48,7 +49,8 @@ def plan(
     override: later files are layers over earlier ones, as in Helm. The later value of a key wins.
     skip_invalid: leave out invalid records, and list them in `Plan.skipped`.
     max_record_bytes: a larger key plus value is invalid, unless it comes from a store.
-    revision: compare with this revision instead of the current one.
+    revision: compare with this revision instead of the current one. It may be a time, in any of
+        the forms that `Client.revision_at` takes.
     schema: a JSON Schema that the whole source must match, or the path of one.
     progress: called with a stage's name, the keys done, and their total or None.
 
@@ -73,20 +75,37 @@ def plan(
 
 
 def plan_rollback(
-    client: Client, *, prefix: Data, to: int, exclude: Data | Iterable[Data] = (),
+    client: Client, *, prefix: Data, to: When, exclude: Data | Iterable[Data] = (),
     progress: Progress = no_progress,
 ) -> Plan:
-    """Plans to return a prefix to the revision `to`. Keys that were created since are pruned.
+    """Plans to return a prefix to the revision or time `to`. Keys created since are pruned.
 
     The other parameters are those of `plan`. Excluded keys are neither restored nor deleted.
     Errors: PipelineError, also if the revision is compacted, and the client's errors.
     """
-    check_revision("to", to)
+    to = find_revision(client, "to", to)
     if not as_folder(prefix) or to < 1:
-        raise PipelineError("a rollback needs a --prefix, and a revision for --to; "
+        raise PipelineError("a rollback needs a --prefix, and a revision or a time for --to; "
                             "`kvnode history` lists the revisions")
     return plan(client, Store(client, revision=to), prefix=prefix, prune=True, exclude=exclude,
                 progress=progress)
+
+
+def plan_since(
+    client: Client, *, prefix: Data = "", since: When, exclude: Data | Iterable[Data] = (),
+    progress: Progress = no_progress,
+) -> Plan:
+    """Lists what has changed under a prefix since a revision or time, except for leased keys.
+
+    The plan's source is the store as it is now, so there is nothing to apply. The other parameters
+    are those of `plan`. Errors: as for `plan_rollback`.
+    """
+    prefix = as_folder(prefix)
+    target = Target(prefix, Exclusions(prefix, exclude), prune=True, skip_existing=False)
+    revision = find_revision(client, "since", since)
+    collector = Collector(prefix, progress)
+    read_store(Store(client), target.exclusions, collector)
+    return Plan(client, collector.finish(), target, revision, progress)
 
 
 def plan_revert(
@@ -108,7 +127,7 @@ def plan_revert(
 
 
 class Plan:
-    """The difference between a source and its target. The three `plan` functions create it.
+    """The difference between a source and its target. The `plan` functions create it.
 
     prefix: the target's prefix.
     revision: the revision that was compared.
@@ -121,8 +140,8 @@ class Plan:
     """
 
     def __init__(
-        self, client: Client, contents: Contents, target: Target, revision: int, progress: Progress,
-        comparing: type[Comparison] = Comparison,
+        self, client: Client, contents: Contents, target: Target, revision: When,
+        progress: Progress, comparing: type[Comparison] = Comparison,
     ) -> None:
         self._comparing = comparing
         self._client = client
@@ -167,7 +186,7 @@ class Plan:
     def apply(
         self, *, atomic: bool = True, max_deletes: MaxDeletes = None,
         allow_empty_source: bool = False, if_revision: int | None = None,
-        max_rate: float | None = None, save_previous: PathName | None = None,
+        max_rate: float | None = None, save_previous: PathName | None = None, message: str = "",
     ) -> Result:
         """Writes the changes. If compared keys have changed, it compares again, up to five times.
 
@@ -182,6 +201,7 @@ class Plan:
         max_rate: the most changes per second. It needs atomic=False.
         save_previous: before the first write, export the prefix to this JSONL file, with mode 0600.
             Without a prefix, the file gets the values that are replaced.
+        message: why the change is made. Each new revision gets it, but see `Result.message_lost`.
 
         Errors: PartialWriteError if only some changes were written. UnknownOutcomeError if it is
         unknown whether some were. After any other error nothing was written: ConflictError,
@@ -192,7 +212,7 @@ class Plan:
             raise PipelineError("--max-rate must be more than 0. It needs --no-atomic, because an "
                                 "atomic import is a single write")
         comparison, earlier = self._comparison, Summary()
-        writer = Writer(self._client, self._target.exclusions, self._progress)
+        writer = Writer(self._client, self._target.exclusions, self._progress, message)
         copy = None
         if save_previous is not None:
             self._contents.check_outside(save_previous, "--save-previous")
@@ -234,7 +254,7 @@ class Plan:
             kind = UnknownOutcomeError if result.unknown else PartialWriteError
             raise kind(f"{outcome}: {reason_of(writer.doubt or error)}", result) from error
 
-    def _compare(self, revision: int = 0) -> Comparison:
+    def _compare(self, revision: When = 0) -> Comparison:
         reader = StoreReader(self._client, revision)
         return self._comparing(self._contents.records, self._target, reader, self._progress)
 

@@ -1,24 +1,31 @@
-"""Lists the revisions that changed a prefix, and compares two of them, from the store's history."""
+"""Reads a store's history: who changed a prefix and when, and how two revisions differ."""
 
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Iterable
-from dataclasses import dataclass
+from collections.abc import Iterable, Iterator
+from dataclasses import dataclass, field
+from datetime import datetime
 from itertools import groupby
 
-from kvnode.base.errors import CompactedError
+from kvnode.base.codes import Code
+from kvnode.base.errors import CompactedError, RequestError
+from kvnode.base.times import When, just_before
 from kvnode.client.client import Client
-from kvnode.client.messages import Data
-from kvnode.client.results import Event
+from kvnode.client.messages import Data, as_bytes, key_range
+from kvnode.client.results import Event, KeyValue, Stamp
 from kvnode.pipeline.changes import FIRST_KEYS_MAX, Action, Summary
 from kvnode.pipeline.collector import Collector
 from kvnode.pipeline.comparison import Comparison, Target
-from kvnode.pipeline.errors import PipelineError
+from kvnode.pipeline.errors import PipelineError, check_when
 from kvnode.pipeline.keys import Exclusions, as_folder
 from kvnode.pipeline.progress import Progress, no_progress
 from kvnode.pipeline.sources import Store, read_store
-from kvnode.pipeline.store_reader import StoreReader
+from kvnode.pipeline.stamps import UNKNOWN, author_text
+from kvnode.pipeline.store_reader import StoreReader, find_revision
+
+_Span = tuple[bytes, bytes]
+"""A key and a range end."""
 
 
 @dataclass(kw_only=True)
@@ -26,6 +33,8 @@ class Revision(Summary):
     """What one revision did to a prefix."""
 
     revision: int
+    stamp: Stamp | None = field(default=None, repr=False)
+    """Its time, author and message. They are unknown on etcd, and for migrated data."""
 
 
 @dataclass(frozen=True)
@@ -34,48 +43,74 @@ class History:
 
     revisions: list[Revision]
     compacted: int
+    unknown: int = 0
+    """How many revisions a filter has left out because their time or author is unknown."""
 
 
 def history(
     client: Client, *, prefix: Data = "", exclude: Data | Iterable[Data] = (),
-    limit: int | None = None, key: Data = "", start_revision: int = 1,
-    progress: Progress = no_progress,
+    limit: int | None = None, key: Data = "", since: When = 0, until: When = 0,
+    author: str | None = None, progress: Progress = no_progress,
 ) -> History:
     """Returns the revisions that changed a prefix. It needs read permission on the prefix.
 
     limit: return only so many of the newest revisions.
     key: list the revisions of this one key, instead of a prefix.
-    start_revision: leave out the revisions before this one, which saves reading them.
+    since, until: the first and the last revision or time to list. 0 sets no bound. If `compacted`
+        is set in the result, the period begins before the oldest history.
+    author: list only the revisions of this user, certificate or address, or of "lease expiry".
     exclude, progress: as for `plan`.
 
-    Errors: the client's errors.
+    Errors: PipelineError if the period is reversed or all compacted, and the client's errors.
     """
-    if key and prefix:
-        raise PipelineError("give either a prefix or a key, not both")
-    prefix = as_folder(prefix)
-    exclusions = Exclusions(prefix, exclude)
+    span, exclusions = _select(prefix, key, exclude)
+    since, until = check_when("since", since), check_when("until", until)
+    first, last = _period(client, since, until)
     compacted = 0
     while True:
         revisions: deque[Revision] = deque(maxlen=limit)
-        done = 0
+        unknown = 0
         try:
-            for events in client.past_events(
-                    key or prefix, prefix=not key, start_revision=compacted or start_revision):
-                wanted = (event for event in events if event.kv.key not in exclusions)
-                for number, group in groupby(wanted, lambda event: event.kv.mod_revision):
-                    revisions.appendleft(_summarize(number, list(group)))
-                done += len(events)
-                progress("reading", done, None)
+            for one in _revisions(client, span, exclusions, compacted or first, last, progress):
+                shown = author_text(one.stamp)
+                if one.stamp is None and isinstance(since, datetime):
+                    unknown += 1
+                elif author is None or author in (shown, one.stamp and one.stamp.author):
+                    revisions.appendleft(one)
+                elif shown == UNKNOWN:
+                    unknown += 1
         except CompactedError as error:
             compacted = error.revision
+            if 0 < last < compacted:
+                raise PipelineError(f"the history before revision {compacted} has been compacted, "
+                                    "so nothing is left of this period") from error
         else:
-            return History(list(revisions), compacted)
+            return History(list(revisions), compacted, unknown)
+
+
+def blame(
+    client: Client, *, prefix: Data = "", exclude: Data | Iterable[Data] = (), key: Data = "",
+    revision: When = 0, progress: Progress = no_progress,
+) -> Iterator[KeyValue]:
+    """Yields the keys of a prefix in order, each with the `stamp` of its last change but no value.
+
+    revision: the revision or the time to read, or 0 for the current one.
+    key, exclude, progress: as for `history`.
+
+    Errors: PipelineError if the revision is compacted or does not exist, and the client's errors.
+    """
+    span, exclusions = _select(prefix, key, exclude)
+    done = 0
+    for page in StoreReader(client, revision, keys_only=True, stamps=True).pages(*span):
+        yield from (stored for stored in page if stored.key not in exclusions)
+        done += len(page)
+        progress("reading", done, None)
 
 
 def compare_revisions(
-    client: Client, *, prefix: Data = "", old: int, new: int, progress: Progress = no_progress
+    client: Client, *, prefix: Data = "", old: When, new: When, progress: Progress = no_progress
 ) -> Summary:
-    """Returns how the keys of a prefix differ between two revisions. Leased keys are left out.
+    """Returns how the keys of a prefix differ between two revisions or times, except leased keys.
 
     Errors: PipelineError if a revision is compacted or does not exist, and the client's errors.
     """
@@ -87,11 +122,51 @@ def compare_revisions(
     return Comparison(records, target, StoreReader(client, old), progress).summary
 
 
+def _select(prefix: Data, key: Data, exclude: Data | Iterable[Data]) -> tuple[_Span, Exclusions]:
+    if key and prefix:
+        raise PipelineError("give either a prefix or a key, not both")
+    prefix = as_folder(prefix)
+    return key_range(as_bytes(key) or prefix, b"", not key), Exclusions(prefix, exclude)
+
+
+def _period(client: Client, since: int | datetime, until: int | datetime) -> tuple[int, int]:
+    """Returns the first revision of a period, and the last one or 0."""
+    if any(isinstance(end, int) and end < 0 for end in (since, until)):
+        raise PipelineError("--since and --until can't be negative: revisions start at 1")
+    if until and type(since) is type(until) and since > until:  # type: ignore[operator]
+        raise PipelineError("the period ends before it begins; swap --since and --until")
+    last = find_revision(client, "until", until)
+    if isinstance(since, int):
+        return since or 1, last
+    try:
+        return find_revision(client, "since", just_before(since)) + 1, last
+    except RequestError as error:
+        if error.code != Code.TIME_TOO_OLD:
+            raise
+        return 1, last      # the replay reports a compaction, if there was one
+
+
+def _revisions(
+    client: Client, span: _Span, exclusions: Exclusions, first: int, last: int, progress: Progress
+) -> Iterator[Revision]:
+    """Yields the revisions that changed the keys, the oldest first. Errors: CompactedError."""
+    done = 0
+    for events in client.past_events(*span, start_revision=first, stamps=True):
+        wanted = (event for event in events if event.kv.key not in exclusions)
+        for number, group in groupby(wanted, lambda event: event.kv.mod_revision):
+            if 0 < last < number:
+                return
+            yield _summarize(number, list(group))
+        done += len(events)
+        progress("reading", done, None)
+
+
 def _summarize(revision: int, events: list[Event]) -> Revision:
     actions: list[Action] = [
         "deleted" if event.type == "DELETE" else "added" if event.kv.version == 1 else "changed"
         for event in events]
     keys = [event.kv.key for event in events[:FIRST_KEYS_MAX]]
     return Revision(
-        revision=revision, added=actions.count("added"), changed=actions.count("changed"),
-        deleted=actions.count("deleted"), first_keys=list(zip(actions, keys, strict=False)))
+        revision=revision, stamp=events[0].kv.stamp, added=actions.count("added"),
+        changed=actions.count("changed"), deleted=actions.count("deleted"),
+        first_keys=list(zip(actions, keys, strict=False)))

@@ -9,6 +9,7 @@ from dataclasses import dataclass
 from typing import Any
 
 from kvnode.base.limits import REQUEST_BYTES_DEFAULT
+from kvnode.base.times import When
 from kvnode.client.client import Client
 from kvnode.client.messages import Data, as_bytes, prefix_range
 from kvnode.pipeline.collector import Collector, Contents
@@ -25,12 +26,12 @@ class Store:
     """A source that is a prefix of a store. Leased and excluded keys are left out.
 
     prefix: where the keys are in that store. By default it is the target's prefix.
-    revision: the revision to read, or 0 for the current one.
+    revision: the revision or the time to read, or 0 for the current one.
     """
 
     client: Client
     prefix: Data | None = None
-    revision: int = 0
+    revision: When = 0
 
 
 Source = (

@@ -8,31 +8,43 @@ from collections.abc import Iterator
 from kvnode.base.codes import Code, Grpc
 from kvnode.base.errors import RequestError
 from kvnode.base.limits import PIPELINE_READ_BYTES, PIPELINE_READ_KEYS_MAX
+from kvnode.base.times import When
 from kvnode.client.client import Client
 from kvnode.client.results import KeyValue, RangeResult
-from kvnode.pipeline.errors import PipelineError, check_revision
+from kvnode.pipeline.errors import PipelineError, check_when
 
 _FIRST_LIMIT = 32
 
 
+def find_revision(client: Client, name: str, when: When) -> int:
+    """Returns the revision that the argument `name` means. For a time, that is the last until then.
+
+    Errors: TypeError, PipelineError, and those of `Client.revision_at`.
+    """
+    when = check_when(name, when)
+    return when if isinstance(when, int) else client.revision_at(when)
+
+
 class StoreReader:
-    """All its reads see `revision`. If that is 0, the first read sets it.
+    """All its reads see `revision`, which may be a time. If it is 0, the first read sets it.
 
     After the first read, threads may share it.
     """
 
     def __init__(
-        self, client: Client, revision: int = 0, keys_only: bool = False, serializable: bool = False
+        self, client: Client, revision: When = 0, keys_only: bool = False,
+        serializable: bool = False, stamps: bool = False,
     ) -> None:
         if not isinstance(client, Client):
             raise TypeError(f"expected a client from kvnode.connect, not {type(client).__name__}")
-        check_revision("revision", revision)
+        revision = find_revision(client, "revision", revision)
         if revision < 0:
             raise PipelineError(f"there is no revision {revision}: revisions start at 1")
         self.revision = revision
         self.client = client
         self._keys_only = keys_only
         self._serializable = serializable
+        self._stamps = stamps
         self._limit = _FIRST_LIMIT
 
     def pages(self, start: bytes, end: bytes) -> Iterator[list[KeyValue]]:
@@ -71,8 +83,9 @@ class StoreReader:
         """Reads one page. A limit counts keys, so it follows the sizes that were seen last."""
         limit = self._limit
         try:
-            page = self.client.range(start, end, limit=limit, revision=self.revision,
-                                     keys_only=self._keys_only, serializable=self._serializable)
+            page = self.client.range(
+                start, end, limit=limit, revision=self.revision, keys_only=self._keys_only,
+                serializable=self._serializable, stamps=self._stamps)
         except RequestError as error:
             if error.grpc == Grpc.RESOURCE_EXHAUSTED and limit > _FIRST_LIMIT:
                 self._limit = _FIRST_LIMIT

@@ -64,7 +64,9 @@ def check_atomic_size(comparison: Comparison) -> None:
 class Writer:
     """Writes changes, and keeps count of them. Its methods raise ConflictError."""
 
-    def __init__(self, client: Client, exclusions: Exclusions, progress: Progress) -> None:
+    def __init__(
+        self, client: Client, exclusions: Exclusions, progress: Progress, message: str
+    ) -> None:
         self.written = Summary()
         self.doubt: UncertainError | None = None    # why an outcome has stayed unknown
         self._unknown = 0
@@ -73,6 +75,7 @@ class Writer:
         self._client = client
         self._exclusions = exclusions
         self._progress = progress
+        self._message = message
         self._can_publish = True    # until the server says otherwise
         self._finished = False
         self._lock = Lock()
@@ -87,7 +90,8 @@ class Writer:
                 **vars(deepcopy(self.written)), unchanged=unchanged, unknown=self._unknown,
                 revisions=revisions, revision=revisions[-1] if revisions else compared_at,
                 previous_revision=revisions[0] - 1 if revisions else compared_at,
-                prefix=prefix or start[: start.rfind(b"/") + 1])
+                prefix=prefix or start[: start.rfind(b"/") + 1],
+                message_lost=bool(self._message and revisions and not self._can_publish))
 
     def write_atomically(self, comparison: Comparison) -> None:
         """Writes all changes in one revision."""
@@ -201,11 +205,12 @@ class Writer:
         puts = {change.key: change.value for change in changes if change.value is not None}
         deletes = [change.key for change in changes if change.value is None]
         leases = {change.key: change.lease for change in changes if change.lease}
-        if self._can_publish and not leases:    # `publish` takes no leases
+        if self._can_publish:
             try:
                 return self._client.publish(
-                    puts, deletes, compared_at=compared_at, guards=guards,
-                    excluded=self._exclusions.patterns if guards else ()).last_revision
+                    puts, deletes, compared_at=compared_at, guards=guards, leases=leases,
+                    excluded=self._exclusions.patterns if guards else (), message=self._message
+                ).last_revision
             except RequestError as error:
                 if error.code == Code.CONFLICT:
                     return 0

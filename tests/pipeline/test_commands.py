@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import os
+import re
 import sys
 from collections.abc import Iterator
 from pathlib import Path
@@ -233,9 +234,9 @@ def test_history_rollback_and_compaction(store: StoreUnderTest) -> None:
     listed = json.loads(store.run("history --prefix /h -w json"))["revisions"]
     assert [(one["revision"] - start, one["added"], one["changed"], one["deleted"])
             for one in listed] == [(3, 0, 0, 1), (2, 2, 5, 0), (1, 5, 0, 0)]
-    assert store.run("history --prefix /h/ --limit 1") == (
+    assert re.fullmatch(
         f"Note: the history before revision {start} has been compacted\n"
-        f"revision {start + 3}: 0 added, 0 changed, 1 deleted\n  - /h/k0\n")
+        f"revision {start + 3}  .*\n  - /h/k0\n", store.run("history --prefix /h/ --limit 1"))
     store.client.compact(store.revision)
     assert "has been compacted" in store.refused(f"rollback --prefix /h/ --to {start + 1}")
     store.run("import copy.jsonl --prefix /h/ --prune")
@@ -289,7 +290,7 @@ def test_permission_on_the_imported_keys_is_enough(store: StoreUnderTest) -> Non
     assert Path("copy").read_text() == "older" and sorted(os.listdir()) == ["a.yml", "copy"]
     store.run("import a.yml --prefix /a/ --save-previous copy --user writer:secret")
     assert '"key"' in Path("copy").read_text() and sorted(os.listdir()) == ["a.yml", "copy"]
-    assert "2 added" in store.run("history --prefix /c/ --user reader:secret")
+    assert "  + /c/x\n  + /c/y\n" in store.run("history --prefix /c/ --user reader:secret")
     assert "permission denied" in store.run("history --prefix /b/ --user reader:secret", 1)
 
 

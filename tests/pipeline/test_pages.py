@@ -14,6 +14,7 @@ import pytest
 from tests.support.node import ROOT, Node
 
 CONSOLE = re.compile(r"^```console\n(.*?)^```", re.S | re.M)
+TIME = re.compile(r"\d{4}-\d\d-\d\d \d\d:\d\d:\d\d UTC")
 PYTHON = re.compile(r"^```python\n(.*?)^```\n\n```text\n(.*?)^```", re.S | re.M)
 
 
@@ -38,7 +39,8 @@ def test_examples_print_the_documented_output(page: str, tmp_path: Path) -> None
             command, _, printed = step.partition("\n")
             done = run("bash", "-c", command)
             different = command.startswith("kvnode diff") and "||" not in command
-            assert (done.stdout, done.returncode) == (printed, different), command
+            assert TIME.sub("TIME", done.stdout) == TIME.sub("TIME", printed), command
+            assert done.returncode == different, command
         for code, printed in PYTHON.findall(text):
             code = code.replace("127.0.0.1:2379", node.address)
             assert run(sys.executable, "-c", code).stdout == printed
