@@ -3,7 +3,8 @@
 It is an ordinary client of kvnode or etcd, and keeps nothing in the store. See docs/console.md.
 
     server             the routes, and the checks that every request passes
-    keys, history      browsing, searching and editing; revisions, through kvnode.pipeline
+    keys, edits        browsing and searching; writing
+    history            revisions, undoing and sizes, through kvnode.pipeline
     cluster, traffic   the members, and the charts from their metrics
     leases             leases and locks
     access, names      which keys the user may read; how the page spells a key

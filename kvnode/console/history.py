@@ -1,10 +1,11 @@
-"""History, diffs, rollbacks and exports. kvnode.pipeline does the work, as for the commands.
+"""History, diffs, undoing, exports and sizes. kvnode.pipeline does the work, as for the commands.
 
 `progress` raises an error when the page has stopped waiting, which ends a long read.
 """
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from tempfile import TemporaryFile
 from typing import BinaryIO, Literal
 
@@ -14,7 +15,9 @@ from kvnode.base.limits import CONSOLE_PAGE_ENTRIES
 from kvnode.client.client import Client
 from kvnode.client.messages import prefix_range
 from kvnode.console.access import Access, Json, Span, maybe_unchanged
+from kvnode.console.keys import describe_stamp
 from kvnode.console.names import Key, name_of
+from kvnode.pipeline.disk_usage import Size
 from kvnode.pipeline.progress import Progress
 
 _FIRST_WINDOW = 1024
@@ -60,8 +63,8 @@ class History:
             window *= _WINDOW_GROWTH
         return {
             "revision": now, "compacted": found.compacted, "more": len(found.revisions) > limit,
-            "revisions": [{"revision": one.revision, **_summary(one)}
-                          for one in found.revisions[:limit]]}
+            "revisions": [{"revision": one.revision, "stamp": describe_stamp(one.stamp),
+                           **_summary(one)} for one in found.revisions[:limit]]}
 
     def diff(self, path: Key, old: int, new: int, progress: Progress) -> Json:
         """Returns the keys of a folder that differ between two revisions."""
@@ -70,18 +73,34 @@ class History:
 
     def rollback_preview(self, path: Key, to: int, progress: Progress) -> Json:
         """Returns what a rollback would change, and the revision that it was compared with."""
-        plan = pipeline.plan_rollback(self._client, prefix=path, to=to, progress=progress)
-        plan.check(**_ANY_DELETIONS)
-        return {"revision": plan.revision, "warnings": plan.warnings, **_summary(plan.summary)}
+        return _preview(pipeline.plan_rollback(self._client, prefix=path, to=to, progress=progress))
 
-    def rollback(self, path: Key, to: int, previewed_at: int) -> Json:
+    def rollback(self, path: Key, to: int, previewed_at: int, message: str = "") -> Json:
         """Makes exactly the changes of a preview, in one revision. Otherwise `done` is False."""
-        plan = pipeline.plan_rollback(self._client, prefix=path, to=to)
+        return _apply(lambda: pipeline.plan_rollback(self._client, prefix=path, to=to),
+                      previewed_at, message)
+
+    def revert_preview(self, path: Key, revision: int, progress: Progress) -> Json:
+        """Like `rollback_preview`. If keys have changed since, it returns only `conflicts`."""
         try:
-            plan.apply(**_ANY_DELETIONS, if_revision=previewed_at)
-        except pipeline.ConflictError:
-            return {"done": False}
-        return {"done": True}
+            return _preview(
+                pipeline.plan_revert(self._client, revision, prefix=path, progress=progress))
+        except pipeline.ConflictError as error:
+            return {"conflicts": str(error).splitlines()[1:]}   # the first line names flags
+
+    def revert(self, path: Key, revision: int, previewed_at: int, message: str = "") -> Json:
+        """Like `rollback`, but it undoes only what one revision did to the folder."""
+        return _apply(lambda: pipeline.plan_revert(self._client, revision, prefix=path),
+                      previewed_at, message)
+
+    def usage(self, path: Key, progress: Progress) -> Json:
+        """Returns what fills a folder: its subfolders, and its largest and busiest keys."""
+        found = pipeline.usage(
+            self._client, prefix=path, depth=1, limit=CONSOLE_PAGE_ENTRIES, progress=progress)
+        return {"revision": found.revision, "has_history": found.has_history,
+                "total": _size(found.total), "folder_count": found.folder_count,
+                "folders": [*map(_size, found.folders)], "largest": [*map(_size, found.largest)],
+                "most_written": [*map(_size, found.most_written)]}
 
     def export(
         self, path: Key, format: Literal["jsonl", "yaml", "json"], progress: Progress,
@@ -97,6 +116,24 @@ class History:
             raise
         file.seek(0)
         return file
+
+
+def _preview(plan: pipeline.Plan) -> Json:
+    plan.check(**_ANY_DELETIONS)
+    return {"revision": plan.revision, "warnings": plan.warnings, **_summary(plan.summary)}
+
+
+def _apply(plan: Callable[[], pipeline.Plan], previewed_at: int, message: str) -> Json:
+    try:
+        result = plan().apply(**_ANY_DELETIONS, if_revision=previewed_at, message=message)
+    except pipeline.ConflictError:
+        return {"done": False}
+    return {"done": True, "message_lost": result.message_lost}
+
+
+def _size(size: Size) -> Json:
+    return {"path": name_of(size.key), "keys": size.keys, "live_bytes": size.live_bytes,
+            "history_bytes": size.history_bytes, "writes": size.writes}
 
 
 def _summary(summary: pipeline.Summary) -> Json:

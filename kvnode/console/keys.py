@@ -1,26 +1,24 @@
-"""Lists folders, searches, and edits keys. Each public method answers one request of the page.
+"""Lists folders, searches, and reads keys. Each public method answers one request of the page.
 
 Invariants:
   1. A page of a folder costs about one read per entry, however many keys the entries hold.
-  2. A write names the revision that the user saw, and changes nothing if that is out of date.
-  3. Reading needs no quorum. Without one, a folder or a key is marked `stale`.
+  2. Reading needs no quorum. Without one, a folder or a key is marked `stale`.
 """
 
 from __future__ import annotations
 
 from collections.abc import Iterator
 from itertools import groupby, islice
-from typing import Literal, NamedTuple
+from typing import NamedTuple
 
 from kvnode.base import limits
-from kvnode.base.errors import AppliedError, CallerError
 from kvnode.client.client import Client
-from kvnode.client.conditions import delete, get, mod_revision, put
 from kvnode.client.messages import prefix_end
-from kvnode.client.results import KeyValue, RangeResult
+from kvnode.client.results import KeyValue, RangeResult, Stamp
 from kvnode.console import texts
 from kvnode.console.access import Access, Json, Span, maybe_unchanged
 from kvnode.console.names import Key, name_of
+from kvnode.pipeline import stamps
 from kvnode.pipeline.store_reader import StoreReader
 
 FIRST = Key(b"")
@@ -66,8 +64,8 @@ class Keys:
         stale = self._access.is_stale()
         if not stale and (unchanged := maybe_unchanged(self._client, [Span.of_key(path)], since)):
             return unchanged
-        found = self._client.range(path, revision=revision, serializable=True)
-        return {"revision": found.revision, "stale": stale, "key": _with_value(found)}
+        found = self._client.range(path, revision=revision, serializable=True, stamps=True)
+        return {"revision": found.revision, "stale": stale, "key": with_value(found)}
 
     def search(self, prefix: Key, text: Key, values: bool = False, start: Key = FIRST) -> Json:
         """Scans a bounded part of a prefix for keys, or values, that contain a text in any case.
@@ -78,7 +76,8 @@ class Keys:
         self._access.is_stale()     # this brings the member up to date, if there is a quorum
         spans = self._access.spans(prefix, start)
         remaining, revision = self._count(spans)
-        reader = StoreReader(self._client, revision, keys_only=not values, serializable=True)
+        reader = StoreReader(
+            self._client, revision, keys_only=not values, serializable=True, stamps=True)
         matches: list[Json] = []
         scanned, size, has_text, next_name = 0, 0, texts.matcher(text), None
         for stored in (one for span in spans for page in reader.pages(*span) for one in page):
@@ -91,38 +90,6 @@ class Keys:
             if has_text(stored.key) or has_text(stored.value):
                 matches.append(_describe(stored) | (_preview(stored.value) if values else {}))
         return {"matches": matches, "scanned": scanned, "remaining": remaining, "next": next_name}
-
-    def check(self, path: Key, value: bytes, format: Literal["json", "yaml"] | None) -> Json:
-        """Returns how a typed key is spelled, and the faults of a value that has a format."""
-        return {"path": name_of(path), "problems": texts.problems(value, format) if format else []}
-
-    def save(self, path: Key, value: bytes | None, seen: int) -> Json:
-        """Writes a key, or deletes it if `value` is None. The key keeps its lease.
-
-        `seen` is the key's mod revision, or 0 for a new key. If the key has another one, `done` is
-        False, and `key` is what the store has now.
-        """
-        change = delete(path) if value is None else put(path, value, ignore_lease=seen != 0)
-        try:
-            (found,) = self._client.txn(
-                mod_revision(path) == seen, then=[change], otherwise=[get(path)]).responses
-        except AppliedError as applied:
-            if applied.succeeded:
-                return {"done": True}
-            found = self._client.range(path)
-        if not isinstance(found, RangeResult):
-            return {"done": True}
-        # If a response was lost, the second attempt finds the value of the first.
-        current = _with_value(found)
-        return {"done": (current and current["value"]) == value, "key": current}
-
-    def delete_folder(self, path: Key, counted_at: int) -> Json:
-        """Deletes a folder, unless a key in it was written after the revision `counted_at`."""
-        if not path.endswith(b"/"):
-            raise CallerError("only a folder can be deleted, and its name ends with a slash")
-        result = self._client.txn(mod_revision(path, prefix=True) < counted_at + 1,
-                                  then=[delete(path, prefix=True)])
-        return {"done": result.succeeded}
 
     def _count(self, spans: list[Span]) -> tuple[int, int]:
         """Returns the number of keys in the spans, and the revision at which they were counted."""
@@ -140,7 +107,7 @@ class Keys:
         """
         def read(start: bytes, limit: int) -> RangeResult:
             return self._client.range(start, span.end, limit=limit, revision=revision,
-                                      keys_only=True, serializable=True)
+                                      keys_only=True, serializable=True, stamps=True)
 
         page = read(span.start, limits.CONSOLE_PAGE_ENTRIES + 2)
         while entries := list(_join(_entry_of(folder, stored) for stored in page.kvs)):
@@ -178,8 +145,15 @@ def _join(parts: Iterator[_Entry]) -> Iterator[_Entry]:
         yield first._replace(keys=first.keys + sum(part.keys for part in others))
 
 
+def describe_stamp(stamp: Stamp | None) -> Json | None:
+    """Returns the time, the author and the message as the commands print them."""
+    return stamp and {"time": stamps.time_text(stamp), "author": stamps.author_text(stamp),
+                      "message": stamps.message_text(stamp)}
+
+
 def _describe(stored: KeyValue) -> Json:
     return {"path": name_of(stored.key), "version": stored.version,
+            "stamp": describe_stamp(stored.stamp),
             "created": stored.create_revision, "modified": stored.mod_revision}
 
 
@@ -187,7 +161,8 @@ def _preview(value: bytes) -> Json:
     return {"preview": value[:_PREVIEW_BYTES], "size": len(value)}
 
 
-def _with_value(found: RangeResult) -> Json | None:
+def with_value(found: RangeResult) -> Json | None:
+    """Describes the one key of a response, if there is one."""
     if not found.kvs:
         return None
     (stored,) = found.kvs

@@ -42,6 +42,7 @@ from kvnode.client.client import Client
 from kvnode.client.credentials import Credentials
 from kvnode.console.access import Access, Json
 from kvnode.console.cluster import Cluster
+from kvnode.console.edits import Edits
 from kvnode.console.history import History
 from kvnode.console.keys import Keys
 from kvnode.console.leases import Leases
@@ -92,12 +93,13 @@ class Console:
         self._access = Access(client, user)
         self._cluster = Cluster(self._urls, connect, credentials)
         keys, history = Keys(client, self._access), History(client, self._access)
-        leases = Leases(client, self._access)
+        leases, edits = Leases(client, self._access), Edits(client)
         methods: dict[str, list[Callable[..., Json | BinaryIO]]] = {
             "GET": [self.session, keys.folder, keys.key, keys.search, history.revisions,
-                    history.diff, history.rollback_preview, history.export, self._cluster.cluster,
-                    leases.leases, leases.locks],
-            "POST": [keys.check, keys.save, keys.delete_folder, history.rollback]}
+                    history.diff, history.rollback_preview, history.revert_preview, history.export,
+                    history.usage, self._cluster.cluster, leases.leases, leases.locks],
+            "POST": [edits.check, edits.save, edits.delete_folder, history.rollback,
+                     history.revert]}
         self._app = Starlette(routes=[
             Route("/", lambda _: FileResponse(STATIC / "index.html")),
             Mount("/static", StaticFiles(directory=STATIC)),

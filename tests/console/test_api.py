@@ -9,7 +9,7 @@ from collections import Counter
 
 import pytest
 
-from kvnode import Client, Code, RequestError, put
+from kvnode import Client, Code, RequestError, delete, put
 from kvnode.base.codes import Kind
 from kvnode.base.limits import MIB
 from kvnode.client.messages import message
@@ -103,9 +103,13 @@ def test_a_value_is_checked_before_it_is_saved(console: Console) -> None:
     assert console.post("check", path="k", value=encoded(b"a: ["), format=None)["problems"] == []
 
 
-def test_a_save_never_overwrites_what_was_not_seen(console: Console, store: Client) -> None:
+@pytest.mark.parametrize("message", ["", "Why"])
+def test_a_save_never_overwrites_what_was_not_seen(
+    console: Console, store: Client, message: str
+) -> None:
     def save(value: bytes | None, seen: int) -> dict:
-        return console.post("save", path=r"k\xff", value=value and encoded(value), seen=seen)
+        return console.post(
+            "save", path=r"k\xff", value=value and encoded(value), seen=seen, message=message)
 
     assert save(b"\x9e\xe9\x65", 0)["done"]     # in base64, this is "null"
     seen = console.get("key", path=r"k\xff")["key"]
@@ -125,14 +129,21 @@ def test_a_save_never_overwrites_what_was_not_seen(console: Console, store: Clie
     store.revoke(lease)
 
 
-def test_deleting_a_folder_spares_uncounted_keys(console: Console, store: Client) -> None:
+@pytest.mark.parametrize("message", ["", "Why"])
+def test_deleting_a_folder_spares_uncounted_keys(
+    console: Console, store: Client, message: str
+) -> None:
+    def deletes(counted_at: int) -> bool:
+        return console.post(
+            "delete_folder", path="a/", counted_at=counted_at, message=message)["done"]
+
     put_all(store, [b"a", b"a/1", b"a/b/2", b"a0"])
     counted_at = console.get("folder", path="a/")["revision"]
     added = store.put("a/3").revision
-    assert not console.post("delete_folder", path="a/", counted_at=counted_at)["done"]
+    assert not deletes(counted_at)
     changed = store.put("a/1", "edited").revision
-    assert not console.post("delete_folder", path="a/", counted_at=added)["done"]
-    assert console.post("delete_folder", path="a/", counted_at=changed)["done"]
+    assert not deletes(added)
+    assert deletes(changed)
     assert [kv.key for kv in store.range("", prefix=True).kvs] == [b"a", b"a0"]
 
 
@@ -165,6 +176,64 @@ def test_history_diff_rollback_and_export(console: Console, store: Client) -> No
     store.compact(theirs)
     assert console.get("revisions", path="h/", folder=True)["compacted"] == theirs
     assert b"compacted" in console.try_get("diff", path="h/", old=first, new=theirs).body
+
+
+def test_a_revert_undoes_one_revision(console: Console, store: Client) -> None:
+    def revert(previewed_at: int) -> bool:
+        return console.post("revert", path="r/", revision=bad, previewed_at=previewed_at)["done"]
+
+    put_all(store, [b"r/changed", b"r/deleted"])
+    bad = store.txn(then=[
+        put("r/changed", "bad"), put("r/added"), delete("r/deleted"), put("outside")]).revision
+    later = store.put("r/later", "x").revision
+    preview = console.get("revert_preview", path="r/", revision=bad)
+    assert preview.items() >= {"added": 1, "changed": 1, "deleted": 1, "revision": later}.items()
+    theirs = store.put("r/changed", "theirs").revision
+    assert not revert(later)
+    assert console.get("revert_preview", path="r/", revision=bad) == {
+        "conflicts": [f"the key r/changed: changed at revision {theirs}"]}
+    assert revert(store.put("r/changed", "bad").revision)
+    assert {kv.key: kv.value for kv in store.range("", prefix=True).kvs} == {
+        b"outside": b"", b"r/changed": b"value of r/changed", b"r/deleted": b"value of r/deleted",
+        b"r/later": b"x"}
+
+
+def test_every_write_carries_its_message(
+    console: Console, store: Client, request: pytest.FixtureRequest
+) -> None:
+    on_etcd = request.node.callspec.params["url"] == "etcd"
+    first = store.put("m/other", "x").revision + 1
+    writes: list[tuple[str, dict]] = [
+        ("save", {"path": "m/k", "value": "", "seen": 0}),
+        ("save", {"path": "m/k", "value": None, "seen": first}),
+        ("revert", {"path": "m/", "revision": first + 1, "previewed_at": first + 1}),
+        ("delete_folder", {"path": "m/", "counted_at": first + 2}),
+        ("rollback", {"path": "m/", "to": first, "previewed_at": first + 3})]
+    for number, (name, fields) in enumerate(writes):
+        result = console.post(name, **fields, message=f"Grund {number}")
+        assert result["done"] and result.get("message_lost", False) == on_etcd
+    revisions = console.get("revisions", path="m/", folder=True, limit=5)["revisions"]
+    stamps = [one["stamp"] for one in revisions]
+    for entry in (console.get("key", path="m/k")["key"],
+                  console.get("folder", path="m/")["entries"][0],
+                  console.get("search", prefix="m/", text="k")["matches"][0]):
+        assert entry["stamp"] == stamps[0]
+    if on_etcd:
+        assert stamps == [None] * 5
+    else:
+        assert [one["message"] for one in stamps] == [f"Grund {n}" for n in (4, 3, 2, 1, 0)]
+        assert stamps[0]["author"] == "127.0.0.1 (unverified)" and "UTC" in stamps[0]["time"]
+        refused = console.try_post("save", path="m/x", value="", seen=0, message="x" * 2000)
+        assert refused.status == 400 and b"message" in refused.body
+
+
+def test_usage(console: Console, store: Client) -> None:
+    for key, value in (("du/a/k ", "123"), ("du/a/k ", "12345"), ("du/b/c/k", "1")):
+        store.put(key, value)
+    usage = console.get("usage", path="du/")
+    assert [row["path"] for row in usage["folders"]] == ["du/a/", "du/b/"]
+    assert usage["total"]["keys"] == 2 and usage["most_written"] == [
+        {"path": r"du/a/k\x20", "keys": 1, "live_bytes": 12, "history_bytes": 10, "writes": 2}]
 
 
 @pytest.mark.slow(seconds=15)

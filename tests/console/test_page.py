@@ -120,8 +120,8 @@ def add_shop(store: Client) -> int:
     store.put("/shop/flags/checkout", "on")
     store.put("/shop/greeting", "Welcome back!")
     web |= {"replicas": 5, "image": "shop/web:1.5.0"}
-    store.txn(then=[put("/shop/web.json", json.dumps(web, indent=2)),
-                    put("/shop/database.yml", database % 50)])
+    store.publish({"/shop/web.json": json.dumps(web, indent=2),
+                   "/shop/database.yml": database % 50}, message="Release 1.5, with a larger pool")
     return first
 
 
@@ -357,6 +357,33 @@ def test_history_rollback_and_export(page: Page, console: Console, store: Client
     assert store.get("/shop/greeting").value == b"Welcome back!"
 
 
+def test_messages_and_revert(page: Page, console: Console, store: Client) -> None:
+    first, dialog, main = add_shop(store), page.get_by_role("dialog"), page.get_by_role("main")
+    visit(page, console, "edit", path="/shop/greeting")
+    type_value(page, "Hello")
+    click(page, "Review and save")
+    dialog.get_by_label("Message").fill(HOSTILE)
+    store.put("/shop/greeting", "Hi")
+    click(dialog, "Save")
+    click(dialog, "Replace with mine")      # the message is still there
+    expect(main.locator("dl")).to_contain_text(
+        re.compile(rf"\d UTC.*127.0.0.1 \(unverified\).*{re.escape(HOSTILE)}"))
+
+    visit(page, console, "folder-history", path="/shop/", to=first + 2)
+    click(page, f"Revert {first + 2}")
+    expect(dialog.get_by_role("alert")).to_contain_text("/shop/greeting: changed at revision")
+    expect(dialog.get_by_role("button", name="Revert")).to_have_count(0)
+    click(dialog, "Cancel")
+    visit(page, console, "key-history", path="/shop/flags/checkout")
+    click(page, f"Revert {first + 1}")
+    expect(sides(dialog)).to_have_text(["on", "off"])
+    dialog.get_by_label("Message").fill("Too early")
+    click(dialog, "Revert")
+    expect(main.get_by_role("navigation", name="Revisions")).to_contain_text("Too early")
+    assert store.get("/shop/flags/checkout").value == b"off"
+    assert store.get("/shop/greeting").value == b"Hello"
+
+
 def test_it_works_beside_5000_puts_a_second(
     page: Page, console: Console, store: Client, cluster: Cluster
 ) -> None:
@@ -451,7 +478,7 @@ def screenshot(page: Page, name: str) -> None:
         page.set_viewport_size({"width": width, "height": 760})
         page.emulate_media(color_scheme=theme)  # type: ignore[arg-type]
         expect(page.locator("html")).to_have_attribute("data-bs-theme", theme)
-        page.wait_for_function("""() => [...document.querySelectorAll("main, .lock td")]
+        page.wait_for_function("""() => [...document.querySelectorAll("main, .stacked td")]
             .every((part) => part.scrollWidth <= part.clientWidth)""")
         if folder := os.environ.get("KVNODE_SCREENSHOTS"):
             page.screenshot(path=Path(folder, f"{name}-{theme}-{width}.png"),
@@ -486,6 +513,11 @@ def test_every_view(page: Page, console: Console, store: Client) -> None:
     show("search", "Found 3 keys", "search", text="on", prefix="/shop/", values="true")
     show("key-history", "shop/web:1.4.2", "key-history", path="/shop/web.json")
     show("history", "shop/web:1.4.2", "folder-history", path="/shop/")
+    click(page, f"Revert {first + 3}")
+    show("revert", "After the revert")
+    show("size", "Largest folders", "folder-size")
+    click(page.get_by_role("region", name="Largest folders"), "/shop/", "link")
+    expect(page.get_by_role("region", name="Most often written keys")).to_contain_text("web.json")
     visit(page, console, "folder-history", path="/shop/", to=first)
     click(page, f"Roll back to {first}")
     show("rollback", "After the rollback")

@@ -95,6 +95,7 @@ def test_read_only_is_enforced_by_the_server(url: str, store: Client, console: C
             read_only.try_post("save", path="a/k", value=None, seen=revision),
             read_only.try_post("delete_folder", path="a/", counted_at=revision),
             read_only.try_post("rollback", path="a/", to=revision - 1, previewed_at=revision),
+            read_only.try_post("revert", path="a/", revision=revision, previewed_at=revision),
         ):
             assert (reply.status, reply.body) == (403, b"This console is read-only.")
     assert store.range("a/k").revision == revision

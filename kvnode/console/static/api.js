@@ -5,7 +5,8 @@ const TOKEN = new URLSearchParams(location.search).get("token");
 const POLL_MS = 1000, POLL_MS_MAX = 10_000;
 const SERVER_GONE = 0, OLD_TOKEN = 401, UNAVAILABLE = 503;
 
-const events = new EventTarget();
+// It gets a "write" after each write, with the response as its `detail`.
+export const events = new EventTarget();
 // The user, the endpoints and `read_only`. app.js fills it in before the first view appears.
 export const session = {};
 
@@ -34,7 +35,7 @@ export async function post(name, fields, writes) {
 
 export async function write(name, fields) {
   const result = await post(name, fields, true);
-  events.dispatchEvent(new Event("write"));
+  events.dispatchEvent(new CustomEvent("write", { detail: result }));
   return result;
 }
 

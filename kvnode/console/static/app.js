@@ -3,7 +3,7 @@
 // Views are Preact components, written with htm's templates so that they need no build step.
 // Preact inserts every string as text, and the content security policy forbids any other way.
 import { html, render, useEffect, useRef, useState } from "./vendor/libraries.js";
-import { isOutage, read, session, useData } from "./api.js";
+import { events, isOutage, read, session, useData } from "./api.js";
 import { Cluster } from "./cluster.js";
 import { Folder } from "./folder.js";
 import { History } from "./history.js";
@@ -13,12 +13,14 @@ import { Badge, Button, Empty, Icon } from "./parts.js";
 import { currentRoute, leaving, link } from "./routes.js";
 import { Search } from "./search.js";
 import { Tree } from "./tree.js";
+import { Usage } from "./usage.js";
 
 const SECTIONS = { folder: "Keys", cluster: "Cluster", leases: "Leases", locks: "Locks" };
 // `kind` says whether a view's path is a key or a folder. Views without one have no tree.
 const VIEWS = new Map(Object.entries({
   folder: { View: Folder, kind: "folder" },
   "folder-history": { View: History, kind: "folder" },
+  "folder-size": { View: Usage, kind: "folder" },
   new: { View: New, kind: "folder", writes: true },
   key: { View: Key, kind: "key" },
   "key-history": { View: History, kind: "key" },
@@ -66,6 +68,10 @@ function focusSearch(event) {
   document.getElementById("search")?.focus();
 }
 
+const Banner = ({ kind, title, children }) => html`
+  <div class="alert alert-${kind} text-wrap rounded-0 border-0 m-0 py-2" role="alert">
+    <strong>${title}</strong> ${children}</div>`;
+
 function Header({ section, root, onSkip }) {
   const [state, kind] = isOutage(root.error) ? ["Disconnected", "danger"]
     : root.data?.stale ? ["No quorum", "warning"]
@@ -91,14 +97,22 @@ function Header({ section, root, onSkip }) {
         <span class="in-dark"><${Icon} name="Sun" /></span><//>
     </header>
     ${isOutage(root.error) && html`
-      <div class="alert alert-danger text-wrap rounded-0 border-0 m-0 py-2" role="alert">
-        <strong>Disconnected.</strong> What you see may be out of date.
-        <div class="small">${root.error.message}</div>
-        </div>`}
+      <${Banner} kind="danger" title="Disconnected.">What you see may be out of date.
+        <div class="small">${root.error.message}</div><//>`}
     ${!root.error && root.data?.stale && html`
-      <div class="alert alert-warning text-wrap rounded-0 border-0 m-0 py-2" role="alert">
-        <strong>No quorum.</strong> You see one member's own data, which may be out of date.
-        Nothing can be changed until a majority of the members responds.</div>`}`;
+      <${Banner} kind="warning" title="No quorum.">
+        You see one member's own data, which may be out of date.
+        Nothing can be changed until a majority of the members responds.<//>`}`;
+}
+
+function LostMessage() {
+  const [lost, setLost] = useState(false);
+  const onWrite = ({ detail }) => setLost(detail.message_lost);
+  useEffect(() => events.addEventListener("write", onWrite), []);
+  return lost && html`
+    <${Banner} kind="warning" title="The message was not stored.">
+      The change was made, but only kvnode can store messages.${" "}
+      <${Button} onClick=${() => setLost(false)}>Close<//><//>`;
 }
 
 function App() {
@@ -112,6 +126,7 @@ function App() {
   return html`
     <${Header} section=${kind ? "folder" : view} root=${root}
                onSkip=${() => main.current.focus()} />
+    <${LostMessage} />
     <div class="panes">
       ${kind && html`<${Tree} root=${root} selected=${{ path, link: link(kind, { path }) }} />`}
       <main key=${page} ref=${main} tabindex="-1">

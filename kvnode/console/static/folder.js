@@ -1,8 +1,8 @@
 // A folder: its entries, and the dialogs that export and delete it.
-import { html, useState } from "./vendor/libraries.js";
+import { html, useRef, useState } from "./vendor/libraries.js";
 import { readFile, session, useData, write } from "./api.js";
 import {
-  Alert, Button, Dialog, Empty, Heading, Icon, Loaded, Table, counted, download, size,
+  Alert, Button, Dialog, Empty, Heading, Icon, Loaded, Stamp, Table, counted, download, size,
 } from "./parts.js";
 import { ancestors, go, link, parentOf } from "./routes.js";
 import { isFolder, linkTo, nameIn } from "./tree.js";
@@ -43,7 +43,9 @@ export function Folder({ path = "", start }) {
 }
 
 export function EntryTable({ folder, entries, values = true }) {
-  const head = ["Name", ...(values ? ["Value", "Size"] : []), "Revision"];
+  const stamps = entries.some((entry) => entry.stamp);
+  const head = [
+    "Name", ...(values ? ["Value", "Size"] : []), "Revision", ...(stamps ? ["Last change"] : [])];
   return html`<${Table} head=${head}>${entries.map((entry) => html`
     <tr key=${linkTo(entry)}>
       <td><a class="entry name" href=${linkTo(entry)}>
@@ -54,6 +56,8 @@ export function EntryTable({ folder, entries, values = true }) {
           ${isFolder(entry) ? counted(entry.count, "key") : "size" in entry && size(entry.size)}
           </td>`}
       <td class="figure-cell">${entry.modified}</td>
+      ${stamps && html`<td class="changed" title=${entry.stamp?.message}>
+        ${!isFolder(entry) && html`<${Stamp} stamp=${entry.stamp} />`}</td>`}
     </tr>`)}<//>`;
 }
 
@@ -86,17 +90,18 @@ export function Export({ path, revision, onClose }) {
 }
 
 function Delete({ path, onClose }) {
-  const [attempt, setAttempt] = useState(0);
+  const [attempt, setAttempt] = useState(0), message = useRef("");
   const folder = useData("folder", { path, attempt }, { live: false });
   const { count, revision } = folder.data ?? {};
   async function remove() {
-    const { done } = await write("delete_folder", { path, counted_at: revision });
+    const fields = { path, counted_at: revision, message: message.current };
+    const { done } = await write("delete_folder", fields);
     if (done) go("folder", { path: parentOf(path) });
     else setAttempt(attempt + 1);
   }
   return html`
     <${Dialog} title="Delete this folder?" kind="danger" onConfirm=${remove} onClose=${onClose}
-               action=${count > 0 && `Delete ${counted(count, "key")}`}>
+               action=${count > 0 && `Delete ${counted(count, "key")}`} message=${message}>
       ${attempt > 0 && html`<${Alert}>Keys were written meanwhile, so nothing was deleted.<//>`}
       <${Loaded} from=${folder}>${() => html`
         <p class="mb-0">This deletes <strong>${counted(count, "key")}</strong> in${" "}

@@ -1,11 +1,11 @@
 // The history of a key or a folder: its revisions, the diff between two of them, and the way back.
-import { html, useState } from "./vendor/libraries.js";
+import { html, useRef, useState } from "./vendor/libraries.js";
 import { session, useData, write } from "./api.js";
 import { Diff } from "./editor.js";
 import { Export } from "./folder.js";
 import { Review } from "./key.js";
-import { Alert, Badge, Button, Dialog, Empty, Heading, Loaded, number } from "./parts.js";
-import { go, link } from "./routes.js";
+import { Alert, Badge, Button, Dialog, Empty, Heading, Loaded, Stamp, number } from "./parts.js";
+import { folderOf, go, link } from "./routes.js";
 
 const ACTIONS = { added: "success", changed: "warning", deleted: "danger" };
 const PAGE = 100, OPEN_DIFFS = 3;
@@ -47,6 +47,8 @@ export function History({ kind, path = "", from, to }) {
               <div class="toolbar m-0 gap-1 justify-content-end">
                 <span class="me-auto">Revision ${one.revision}</span><${Counts} summary=${one} />
               </div>
+              ${one.stamp?.message && html`<div class="text-truncate">${one.stamp.message}</div>`}
+              <${Stamp} stamp=${one.stamp} />
               ${!isKey && html`<div class="small text-body-secondary text-truncate">
                 ${one.keys.slice(0, 5).map((key) => key.path.slice(path.length)).join(", ")}</div>`}
             </a>`)}
@@ -65,10 +67,15 @@ export function History({ kind, path = "", from, to }) {
             </form>
             ${!isKey && html`
               <${Button} icon="Download" onClick=${open(Export, newer)}>Export ${newer}<//>`}
+            ${known && !session.read_only && html`
+              <${Button} icon="Undo2" onClick=${open(Revert, newer)}>Revert ${newer}<//>`}
             ${path && !session.read_only && html`
               <${Button} icon="Undo2" onClick=${open(isKey ? RestoreKey : Rollback, target)}>
                 Roll back to ${target}<//>`}
           </div>
+          ${known?.stamp && html`
+            <div class="mb-3"><div class="name fw-semibold">${known.stamp.message}</div>
+              <${Stamp} stamp=${known.stamp} /></div>`}
           ${known && !isKey
             ? html`<${Changes} folder=${path} summary=${known} ...${{ older, newer }} />`
             : html`<${isKey ? KeyDiff : FolderDiff} ...${{ path, older, newer }} />`}
@@ -102,9 +109,11 @@ function useVersions(path, ...revisions) {
   };
 }
 
-function KeyDiff({ path, older, newer, titles = [`Revision ${older}`, `Revision ${newer}`] }) {
+// A revert deletes a key whose old lease has ended. So `deleted` overrides the revision `newer`.
+function KeyDiff({ path, older, newer, deleted, titles }) {
   return html`<${Loaded} from=${useVersions(path, older, newer)}>${([before, after]) => html`
-    <${Diff} path=${path} before=${before?.value} after=${after?.value} titles=${titles} />`}<//>`;
+    <${Diff} path=${path} before=${before?.value} after=${deleted ? null : after?.value}
+             titles=${titles ?? [`Revision ${older}`, `Revision ${newer}`]} />`}<//>`;
 }
 
 function FolderDiff({ path, older, newer }) {
@@ -131,7 +140,7 @@ function Change({ folder, path, action, opened, ...rest }) {
     <details class="change" open=${open} onToggle=${(event) => setOpen(event.target.open)}>
       <summary><span class="name me-2">${path.slice(folder.length) || path}</span>
         <${Badge} kind=${ACTIONS[action]}>${action}<//></summary>
-      ${open && html`<${KeyDiff} path=${path} ...${rest} />`}
+      ${open && html`<${KeyDiff} path=${path} deleted=${action === "deleted"} ...${rest} />`}
     </details>`;
 }
 
@@ -146,24 +155,36 @@ function RestoreKey({ path, revision, ...rest }) {
     : html`<${Dialog} wide title="Roll back" ...${rest}><${Loaded} from=${versions} /><//>`;
 }
 
-function Rollback({ path, revision, onDone, onClose }) {
-  const [attempt, setAttempt] = useState(0);
-  const preview = useData("rollback_preview", { path, to: revision, attempt }, { live: false });
+const Rollback = ({ revision, ...rest }) => html`
+  <${Undo} request="rollback" query=${{ to: revision }} restored=${revision} action="Roll back"
+           title="Roll back to revision ${revision}?" ...${rest} />`;
+
+const Revert = ({ path, revision, ...rest }) => html`
+  <${Undo} request="revert" query=${{ revision }} restored=${revision - 1} action="Revert"
+           title="Revert revision ${revision}?" path=${folderOf(path)} ...${rest} />`;
+
+// Previews a rollback or a revert, and writes exactly that. Keys get their values of `restored`.
+function Undo({ request, query, restored, action, title, path, onDone, onClose }) {
+  const [attempt, setAttempt] = useState(0), message = useRef(""), fields = { ...query, path };
+  const preview = useData(`${request}_preview`, { ...fields, attempt }, { live: false });
   async function apply() {
-    const fields = { path, to: revision, previewed_at: preview.data.revision };
-    const { done } = await write("rollback", fields);
+    const { done } = await write(
+      request, { ...fields, previewed_at: preview.data.revision, message: message.current });
     if (done) onDone();
     else setAttempt(attempt + 1);
   }
   return html`
-    <${Dialog} wide title="Roll back to revision ${revision}?" kind="danger" onConfirm=${apply}
-               action=${preview.data && total(preview.data) > 0 && "Roll back"} onClose=${onClose}>
+    <${Dialog} wide kind="danger" onConfirm=${apply} ...${{ title, message, onClose }}
+               action=${preview.data?.keys?.length > 0 && action}>
       ${attempt > 0 && html`
         <${Alert}>The folder has changed, so nothing was written. This preview is new.<//>`}
-      <p>These changes to <strong class="name">${path}</strong> are written as one new revision.</p>
-      <${Loaded} from=${preview}>${(summary) => html`
+      <${Loaded} from=${preview}>${({ conflicts, ...summary }) => (conflicts ? html`
+        <${Alert}>These keys have changed since. Revert the later revisions first.
+          ${conflicts.map((line) => html`<div>${line}</div>`)}<//>` : html`
+        <p>These changes to <strong class="name">${path || "the whole store"}</strong> are written
+          as one new revision. No other key is touched.</p>
         ${summary.warnings.map((warning) => html`<${Alert}>${warning}<//>`)}
-        <${Changes} folder=${path} summary=${summary} older=${summary.revision} newer=${revision}
-                    titles=${["Now", "After the rollback"]} />`}<//>
+        <${Changes} folder=${path} summary=${summary} older=${summary.revision} newer=${restored}
+                    titles=${["Now", `After the ${request}`]} />`)}<//>
     <//>`;
 }

@@ -3,7 +3,7 @@ import { html, useEffect, useMemo, useRef, useState } from "./vendor/libraries.j
 import { post, session, useData, write } from "./api.js";
 import { Code, Diff, Formats } from "./editor.js";
 import { indented, isEvenlySpaced, spacedLike } from "./json.js";
-import { Alert, Button, Dialog, Empty, Heading, Loaded, download, size } from "./parts.js";
+import { Alert, Button, Dialog, Empty, Heading, Loaded, Stamp, download, size } from "./parts.js";
 import { ancestors, folderOf, go, leaving, link } from "./routes.js";
 import {
   FORMATS, bytesOf, formatToCheck, formatToShow, fromText, guessFormat, maybeKind, maybeText,
@@ -40,14 +40,15 @@ function Value({ stored, wanted }) {
   }, [value, wanted]);
   const facts = {
     Size: size(bytes), Version: stored.version, "Created at revision": stored.created,
-    "Changed at revision": stored.modified,
+    "Changed at revision": stored.modified, Time: stored.stamp?.time ?? "unknown",
+    Author: stored.stamp?.author ?? "unknown", Message: stored.stamp?.message,
     Lease: stored.lease && html`
       <a href=${link("leases", { id: stored.lease })}>${stored.lease}</a>`,
   };
   return html`
     <div class="toolbar">
       <dl class="facts me-auto">${Object.entries(facts).map(([name, fact]) => fact && html`
-        <div><dt>${name}</dt><dd>${fact}</dd></div>`)}</dl>
+        <div><dt>${name}</dt><dd class="name">${fact}</dd></div>`)}</dl>
       <${Formats} ...${{ format, formats, onlyHex }}
                   onPick=${(format) => go("key", { path, format })} />
     </div>
@@ -162,9 +163,10 @@ function respaced(line, value) {
 // `stored` is null if the key does not exist. `value` is null to delete it.
 export function Review({ path, stored: firstStored, value, onDone, onClose, children }) {
   const [{ stored, conflict }, setState] = useState({ stored: firstStored });
-  const before = stored?.value ?? null, deletes = value === null;
+  const before = stored?.value ?? null, deletes = value === null, message = useRef("");
   async function save() {
-    const result = await write("save", { path, value, seen: stored?.modified ?? 0 });
+    const seen = stored?.modified ?? 0;
+    const result = await write("save", { path, value, seen, message: message.current });
     if (result.done) onDone();
     else setState({ stored: result.key, conflict: true });
   }
@@ -174,10 +176,11 @@ export function Review({ path, stored: firstStored, value, onDone, onClose, chil
   // After a conflict it is a new dialog. So a second Enter can't overwrite anything.
   return html`
     <${Dialog} key=${conflict && (stored?.modified ?? 0)} wide title=${title} onConfirm=${save}
-               onClose=${onClose} action=${before !== value && action}
+               onClose=${onClose} action=${before !== value && action} message=${message}
                kind=${conflict || deletes ? "danger" : "primary"}>
       ${conflict && html`
-        <${Alert}>Nothing was written. Compare the store's version with yours.<//>`}
+        <${Alert}>Nothing was written. Compare the store's version with yours.
+          ${stored?.stamp && html`<${Stamp} stamp=${stored.stamp} />${stored.stamp.message}`}<//>`}
       ${before === value && html`<${Alert} kind="info">There is no difference.<//>`}
       ${children}
       <p class="name fw-semibold">${path}</p>

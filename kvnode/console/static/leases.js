@@ -46,7 +46,7 @@ export function Locks() {
         <${Alert}>
           This list may be incomplete: ${counted(unchecked, "lease")} were not checked.<//>`}
       ${locks.map(({ name, count, queue }) => html`
-        <section key=${name} class="lock" aria-label=${name}>
+        <section key=${name} class="lock stacked" aria-label=${name}>
           <div class="toolbar"><h2 class="h6 name m-0">${name}</h2>
             <span class="text-body-secondary">${number(count - 1)} waiting</span></div>
           <${Table} head=${["Place", "Key", "Lease", "Value", "Since revision"]}>

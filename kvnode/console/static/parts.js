@@ -43,6 +43,18 @@ export const Alert = ({ kind = "warning", children }) => html`
 export const KeyLink = ({ path }) => html`
   <a class="name" href=${link("key", { path })}>${path}</a>`;
 
+// When and by whom a revision was made. `stamp` is null on etcd, and for migrated data.
+export const Stamp = ({ stamp }) => html`
+  <div class="stamp">${stamp
+    ? html`<span>${stamp.time}</span> <span class="name">${stamp.author}</span>`
+    : "Time and author unknown"}</div>`;
+
+// Asks why a change is made. `message` is a ref, so that typing does not redraw a diff.
+const MessageField = ({ message }) => html`
+  <input class="form-control form-control-sm message" aria-label="Message" autocomplete="off"
+         placeholder="Why? This message is optional" defaultValue=${message.current}
+         onInput=${(event) => (message.current = event.target.value.trim())} />`;
+
 export const Empty = ({ icon, title, children }) => html`
   <div class="empty"><${Icon} name=${icon} /><h2 class="h6">${title}</h2><p>${children}</p></div>`;
 
@@ -71,10 +83,11 @@ export const Meter = ({ label, part, kind = "primary" }) => html`
     <div class="progress-bar bg-${kind}" style=${{ width: `${100 * part}%` }} />
   </div>`;
 
-// The title of a key or a folder, its buttons, and the tabs between its contents and its history.
+// The title of a key or a folder, its buttons, and the tabs between its views.
 export function Heading({ kind, path, tab, children }) {
   const parts = [{ name: "All keys", path: "" }, ...ancestors(path)], last = parts.pop();
-  const tabs = { [kind]: kind === "key" ? "Value" : "Contents", [`${kind}-history`]: "History" };
+  const tabs = kind === "key" ? { key: "Value", "key-history": "History" }
+    : { folder: "Contents", "folder-history": "History", "folder-size": "Size" };
   return html`
     <nav aria-label="Path"><ol class="breadcrumb">${parts.map((part) => html`
       <li class="breadcrumb-item">
@@ -89,7 +102,10 @@ export function Heading({ kind, path, tab, children }) {
 }
 
 // A modal question. `onConfirm` may be slow or fail. Without an `action`, it can only be closed.
-export function Dialog({ title, action, kind = "primary", wide, onConfirm, onClose, children }) {
+// With the ref `message`, it has a field for one.
+export function Dialog(
+  { title, action, kind = "primary", wide, message, onConfirm, onClose, children },
+) {
   const dialog = useRef(null);
   const [{ busy, error }, setState] = useState({});
   useLayoutEffect(() => {
@@ -110,6 +126,7 @@ export function Dialog({ title, action, kind = "primary", wide, onConfirm, onClo
         ${error && html`<${Alert} kind="danger">${error.message}<//>`}${children}
       </div>
       <div class="card-footer toolbar justify-content-end m-0">
+        ${message && action && html`<${MessageField} message=${message} />`}
         <${Button} onClick=${onClose} autofocus>Cancel<//>
         ${action && html`<${Button} kind=${kind} aria-disabled=${busy} onClick=${confirm}>
           ${busy && html`<span class="spinner-border spinner-border-sm" />`}${action}<//>`}

@@ -1,0 +1,100 @@
+"""Writes and deletes keys. Each public method answers one request of the page.
+
+Invariants:
+  1. A write names the revision that the user saw, and changes nothing if that is out of date.
+  2. Only kvnode's Publish can carry a message. On etcd the write is made without it, and the
+     response says `message_lost`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Literal
+
+from kvnode.base.codes import Code
+from kvnode.base.errors import AppliedError, CallerError, RequestError
+from kvnode.base.limits import PUBLISH_CHANGES_MAX
+from kvnode.client.client import Client
+from kvnode.client.conditions import delete, mod_revision, put
+from kvnode.client.messages import Condition, Operation, RangeGuard
+from kvnode.console import texts
+from kvnode.console.access import Json
+from kvnode.console.keys import with_value
+from kvnode.console.names import Key, name_of
+
+_TOO_LARGE = "this change is too large to carry a message; make it without one"
+
+
+class Edits:
+    """`done` in a response tells whether the change was made."""
+
+    def __init__(self, client: Client) -> None:
+        self._client = client
+
+    def check(self, path: Key, value: bytes, format: Literal["json", "yaml"] | None) -> Json:
+        """Returns how a typed key is spelled, and the faults of a value that has a format."""
+        return {"path": name_of(path), "problems": texts.problems(value, format) if format else []}
+
+    def save(self, path: Key, value: bytes | None, seen: int, message: str = "") -> Json:
+        """Writes a key, or deletes it if `value` is None. The key keeps its lease.
+
+        `seen` is the key's mod revision, or 0 for a new key. If the key has another one, `done` is
+        False, and `key` is what the store has now.
+        """
+        def publish() -> bool:
+            found = self._client.range(path)
+            if sum(stored.mod_revision for stored in found.kvs) != seen:
+                return False
+            puts = {} if value is None else {path: value}
+            self._client.publish(
+                puts, [] if puts else [path], compared_at=found.revision, message=message,
+                guards=[RangeGuard(path, b"", found.count)],
+                leases={stored.key: stored.lease for stored in found.kvs if stored.lease and puts})
+            return True
+
+        change = delete(path) if value is None else put(path, value, ignore_lease=seen != 0)
+        result = self._write(mod_revision(path) == seen, change, publish if message else None)
+        if result["done"]:
+            return result
+        # If a response was lost, the second attempt finds the value of the first.
+        current = with_value(self._client.range(path, stamps=True))
+        return {"done": (current and current["value"]) == value, "key": current}
+
+    def delete_folder(self, path: Key, counted_at: int, message: str = "") -> Json:
+        """Deletes a folder, unless a key in it was written after the revision `counted_at`."""
+        def publish() -> bool:
+            found = self._client.range(path, prefix=True, keys_only=True, limit=PUBLISH_CHANGES_MAX)
+            if found.more:
+                raise CallerError(_TOO_LARGE)
+            if any(stored.mod_revision > counted_at for stored in found.kvs):
+                return False
+            self._client.publish({}, [stored.key for stored in found.kvs],
+                                 compared_at=found.revision, message=message)
+            return True
+
+        if not path.endswith(b"/"):
+            raise CallerError("only a folder can be deleted, and its name ends with a slash")
+        return self._write(mod_revision(path, prefix=True) < counted_at + 1,
+                           delete(path, prefix=True), publish if message else None)
+
+    def _write(
+        self, condition: Condition, change: Operation, publish: Callable[[], bool] | None
+    ) -> Json:
+        """Makes a change in a Txn. `publish` makes it with a message, if the store can do that."""
+        if publish:
+            try:
+                return {"done": _succeeds(publish)}
+            except RequestError as error:
+                if error.code == Code.CONFLICT:
+                    return {"done": False}
+                if error.code != Code.UNKNOWN_KIND:
+                    raise
+        done = _succeeds(lambda: self._client.txn(condition, then=[change]).succeeded)
+        return {"done": done, "message_lost": done and publish is not None}
+
+
+def _succeeds(write: Callable[[], bool]) -> bool:
+    try:
+        return write()
+    except AppliedError as applied:
+        return applied.succeeded is not False
