@@ -22,6 +22,7 @@ from kvnode.client.messages import prefix_range
 Json = dict[str, Any]
 NO_END = b"\0"
 PROBE_SECONDS = 3.0
+_PROBES_MAX = 3
 _FAR_FUTURE = (1 << 63) - 1
 
 
@@ -88,21 +89,19 @@ class Access:
         Otherwise the member has just served a linearizable read, and serializable ones can follow.
         Errors: UnavailableError if no member responds.
         """
-        if self._lacks_quorum:      # asking the member saves the wait for a read that must fail
-            with suppress(RequestError):
-                if not self._client.status().leader:
-                    return True
-        try:
-            with suppress(RequestError):    # the reads that follow report it
-                if self._is_known:
-                    key = (self._readable or [EVERYTHING])[0].start
-                    self._client.range(key, count_only=True, timeout=PROBE_SECONDS)
-                else:
-                    self._readable, self._is_known = self._look_up(PROBE_SECONDS), True
-            self._lacks_quorum = False
-        except UnavailableError:
-            self._lacks_quorum = True
-        return self._lacks_quorum
+        has_failed = self._lacks_quorum
+        for doublings in range(_PROBES_MAX):    # a slow member that has a leader gets more time
+            if has_failed and not self._sees_leader():
+                break
+            try:
+                self._probe(PROBE_SECONDS * 2**doublings)
+            except UnavailableError:
+                has_failed = True
+            else:
+                self._lacks_quorum = False
+                return False
+        self._lacks_quorum = True
+        return True
 
     def spans(self, prefix: bytes, start: bytes = b"") -> list[Span]:
         """Returns the readable parts of a prefix from the key `start` on, in order."""
@@ -116,6 +115,20 @@ class Access:
     def covers(self, prefix: bytes) -> bool:
         """Returns whether all keys with a prefix are readable."""
         return self.spans(prefix) == [Span(*prefix_range(prefix))]
+
+    def _sees_leader(self) -> bool:
+        try:
+            return bool(self._client.status().leader)
+        except RequestError:        # some versions of etcd tell only root
+            return True
+
+    def _probe(self, timeout: float) -> None:
+        with suppress(RequestError):        # the reads that follow report it
+            if self._is_known:
+                key = (self._readable or [EVERYTHING])[0].start
+                self._client.range(key, count_only=True, timeout=timeout)
+            else:
+                self._readable, self._is_known = self._look_up(timeout), True
 
     def _look_up(self, timeout: float | None = None) -> list[Span]:
         try:

@@ -3,10 +3,13 @@
 from __future__ import annotations
 
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 
 from kvnode import Client
+from kvnode.base.errors import UnavailableError
+from kvnode.console.access import Access
 from tests.support.catch_up import wait_until
 from tests.support.cluster import Cluster, serving
 from tests.support.console import WAIT_SECONDS, Console
@@ -44,3 +47,12 @@ def test_keys_are_shown_as_stale(tmp_path: Path, as_ann: bool) -> None:
             assert b"quorum" in console.try_get("revisions", path="a/k", folder=False).body
             cluster.start(others)
             wait_until(lambda: not console.get("key", path="a/k")["stale"])
+
+
+@pytest.mark.parametrize(("leader", "stale", "timeouts"), [(7, False, [3, 6]), (0, True, [3])])
+def test_slow_is_not_stale(leader: int, stale: bool, timeouts: list[int]) -> None:
+    client = Mock(Client)
+    client.range.side_effect = [UnavailableError("too late"), None]
+    client.status.return_value.leader = leader
+    assert Access(client, "").is_stale() == stale
+    assert [call.kwargs["timeout"] for call in client.range.call_args_list] == timeouts
