@@ -186,6 +186,25 @@ groups:
             The last backup of {{ $labels.job }} is {{ $value | printf "%.0f" }} hours old.
           runbook_url: docs/operations.md#a-backup-is-overdue
 
+      - alert: KvnodeArchiveLags
+        expr: min without (instance, pod) (kvnode_archive_lag_seconds) > 60
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: >-
+            The archive of {{ $labels.job }} lacks the last {{ $value | humanizeDuration }}.
+          runbook_url: docs/operations.md#the-archive-lags
+
+      - alert: KvnodeArchiverDown
+        expr: |-
+          (count without (instance, pod) (kvnode_archive_lag_seconds) or 0 *
+            count without (instance, pod) (last_over_time(kvnode_archive_lag_seconds[7d]))) == 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "The archiver of {{ $labels.job }} has stopped."
+          runbook_url: docs/operations.md#the-archive-lags
+
       - alert: KvnodeNoBackup
         expr: |-
           (count without (instance, pod) (kvnode_backup_age_seconds{job=~".*kvnode.*"})

@@ -54,7 +54,7 @@ class Backup:
     compacted: int
     """The oldest revision that `restore` can go back to."""
     keys: int
-    """The number of live keys, which etcdutl calls totalKey."""
+    """The number of live keys, which etcdutl calls totalKey. The archiver leaves it 0."""
     bytes: int
     """The uncompressed size of the snapshot."""
     version: str
@@ -169,19 +169,28 @@ class Archive:
         """Removes all but the last `count` backups of a cluster, and returns the removed ones.
 
         `newest` was just taken and is always kept. Abandoned unfinished backups are removed too.
+        The archiver's snapshots don't count, and stay.
         """
         own = [backup for backup in self.backups()
-               if backup.cluster == newest.cluster and backup.name != newest.name]
+               if backup.cluster == newest.cluster and backup.name != newest.name
+               and not backup.history]
         removed = own[: max(0, len(own) + 1 - count)]
         for backup in removed:
-            self.storage.remove([backup.name + _MANIFEST])
-            self._remove_parts(backup.name)
-        now = self.storage.listing().files[newest.name + _MANIFEST]
+            self.remove(backup)
+        self.remove_abandoned(newest)
+        return removed
+
+    def remove(self, backup: Backup) -> None:
+        self.storage.remove([backup.name + _MANIFEST])
+        self._remove_parts(backup.name)
+
+    def remove_abandoned(self, newest: Backup) -> None:
+        """Removes the unfinished backups that are a day older than `newest`."""
+        now = self.storage.listing().files.get(newest.name + _MANIFEST, 0)
         for folder in self._unfinished():
             written = max(self.storage.listing(folder).files.values(), default=now)
             if now - written > ABANDONED_SECONDS:
                 self._remove_parts(folder)
-        return removed
 
     def _unfinished(self) -> list[str]:
         """Returns the backup folders that have no manifest. Other folders are not ours."""

@@ -1,4 +1,4 @@
-"""Takes a backup of a cluster and schedules the next one. Caller: cli/backup.
+"""Takes a backup of a cluster and schedules the next one. Callers: cli/backup, archiver.
 
 The snapshot is first downloaded into a local file (`scratch`). This way a slow object store does
 not pin pages of the member's database, and the snapshot is verified before it is stored.
@@ -9,10 +9,12 @@ from __future__ import annotations
 import os
 import tempfile
 import time
+from collections.abc import Callable
 from contextlib import closing
 from pathlib import Path
 from typing import BinaryIO, cast
 
+from kvnode._core.etcd_files.summary import newest_revision
 from kvnode.backup.archive import Archive, Backup
 from kvnode.base.codes import Code, Kind
 from kvnode.base.errors import RequestError, UnavailableError
@@ -48,8 +50,15 @@ def source_of(file: BinaryIO) -> Source:
     return Source(f"/proc/self/fd/{file.fileno()}")
 
 
-def take(client: Client, archive: Archive) -> Backup:
-    """Stores a verified backup. Errors: those of the client and the archive, CorruptionError."""
+def take(
+    client: Client, archive: Archive, confirm: Callable[[Backup], Backup] | None = None
+) -> Backup:
+    """Stores a verified backup.
+
+    confirm: the archiver's; it is called after the download, and returns the manifest to store.
+        The keys are then not counted, because that holds them all in memory.
+    Errors: those of the client, the archive and `confirm`; CorruptionError.
+    """
     taken = int(time.time())
     # A partitioned member may be stale, so get the current revision with a linearizable read.
     now = client.range(NO_KEY).header
@@ -57,17 +66,17 @@ def take(client: Client, archive: Archive) -> Backup:
     with scratch("" if archive.keys.encrypts else archive.storage.place) as file:
         receive(client.snapshot(), file)
         with closing(source_of(file)) as source:
-            found = source.summary()
+            keys = 0 if confirm else int(source.summary()["totalKey"])
             heads = read_heads(source.file)
-        revision = max(int(found["revision"]), heads.revision_min)
+            revision = max(newest_revision(source.file), heads.revision_min)
         if revision < now.revision:
             raise UnavailableError(f"the member that sent the snapshot is at revision {revision}, "
                                    f"but the cluster is at {now.revision}; try again")
         size = file.tell()
         file.seek(0)
-        return archive.add(file, Backup(
-            taken, f"{now.cluster_id:x}", revision, heads.revision_min, int(found["totalKey"]),
-            size, heads.version))
+        manifest = Backup(
+            taken, f"{now.cluster_id:x}", revision, heads.revision_min, keys, size, heads.version)
+        return archive.add(file, confirm(manifest) if confirm else manifest)
 
 
 def report(client: Client, backup: Backup) -> None:

@@ -78,6 +78,7 @@ MEMBERS_MAX = 64                            # each takes 4 of libzmq's 1,023 soc
 LEARNERS_JOINING_MAX = 16                   # learners awaiting automatic promotion
 RESTORED_COUNTER_MAX = 1 << 62              # a revision, index or term needs room to grow
 REVISION_BUMP = 1_000_000_000               # after lost writes; part of the log's format
+ENDED_LEASE_SECONDS = 60                    # a restored lease whose TTL the archiver did not learn
 SNAPSHOT_FILES_MAX = 2                      # kept for lagging members
 
 PIPELINE_RUN_BYTES = 16 * MIB               # records of a source that are sorted in memory at once

@@ -8,31 +8,57 @@ from __future__ import annotations
 import json
 import sys
 import time
-from datetime import UTC, datetime
-from typing import TYPE_CHECKING, NoReturn
+from collections.abc import Callable, Iterator
+from datetime import UTC, datetime, timedelta
+from functools import partial
+from typing import TYPE_CHECKING, Any, NoReturn
 
 from kvnode.base.errors import CorruptionError, KvnodeError
+from kvnode.base.times import parse_period, parse_when, to_ms
 from kvnode.cli.backup_flags import ENCRYPT_TO, IDENTITY, open_archive
 from kvnode.cli.cluster_view import human_bytes
-from kvnode.cli.fault import EXIT_ERROR, Fault, hint_for
-from kvnode.cli.flags import Args, Flag, choice, command, number, positional
+from kvnode.cli.fault import EXIT_ARGS, EXIT_ERROR, Fault, hint_for
+from kvnode.cli.flags import Args, Flag, choice, command, positional, switch
 from kvnode.cli.printing import duration, report, write_line
-from kvnode.cli.session import client_command, connect, parse_seconds
+from kvnode.cli.session import client_command, connect, connect_with, endpoints
 from kvnode.cli.snapshot import RESTORE_FLAGS, restore_member
 
 if TYPE_CHECKING:
     from kvnode.backup.archive import Archive, Backup
-    from kvnode.etcd_files.source import Source
+    from kvnode.backup.periods import Period
 
+_Row = tuple[dict[str, Any], str]
+"""An item of `backup list`, for JSON and as a line."""
 _CALL_SECONDS = 30.0
 _PLACE = Flag("to from", "A directory, or a URL such as s3://bucket/folder", metavar="PLACE")
+
+
+def _seconds(text: str) -> float:
+    if not (seconds := parse_period(text).total_seconds()):
+        raise ValueError("must be more than 0")
+    return seconds
+
+
+def _count_or_period(text: str) -> int | timedelta:
+    return int(text) if text.isdecimal() else timedelta(seconds=_seconds(text))
+
+
+def _address(text: str) -> tuple[str, int]:
+    host, _, port = text.removeprefix("http://").rpartition(":")
+    if not port.isdecimal() or not 0 < int(port) < 1 << 16:
+        raise ValueError("must be HOST:PORT, such as 127.0.0.1:2384")
+    return host.strip("[]") or "0.0.0.0", int(port)
 
 
 @client_command(
     "[list|verify|restore]",
     _PLACE,
-    Flag("every", "Keep running and back up at this interval, such as 6h", metavar="DURATION"),
-    number("keep", "Number of verified backups of this cluster to keep (0 = all)  [0]", 0, least=0),
+    switch("follow", "Keep running and also store every change, so that any second restores"),
+    Flag("every", "Keep running and back up at this interval, such as 6h  [24h with --follow]", 0,
+         "DURATION", parse=_seconds),
+    Flag("keep", "Number of verified backups of this cluster to keep; with --follow, a period such "
+         "as 30d  [all]", 0, "N|PERIOD", parse=_count_or_period),
+    Flag("listen-metrics", "With --follow, serve /metrics here", None, "HOST:PORT", parse=_address),
     ENCRYPT_TO,
 )
 def take(args: Args) -> None:
@@ -42,6 +68,7 @@ def take(args: Args) -> None:
 
     kvnode backup --to /var/backups/kvnode --keep 30                for cron
     kvnode backup --to s3://bucket/folder --every 6h --keep 30      for a service
+    kvnode backup --to s3://bucket/folder --follow --keep 30d       to go back to any second
 
     For s3://, set AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY and AWS_REGION. For a provider other
     than Amazon, also set AWS_ENDPOINT_URL.
@@ -54,11 +81,51 @@ def take(args: Args) -> None:
     """
     positional(args, 0, "backup expects list, verify, restore, or only flags",
                "see `kvnode backup --help`")
-    every = args.every and parse_seconds("every", args.every, positive=True)
+    if args.keep and args.follow != isinstance(args.keep, timedelta):
+        raise Fault("--keep is a period with --follow, and a number of backups without it",
+                    EXIT_ARGS, "use --follow --keep 30d, or --keep 30")
+    if args.listen_metrics and not args.follow:
+        raise Fault("--listen-metrics needs --follow", EXIT_ARGS)
     archive = open_archive(args.to, args)
-    if every:
-        _repeat(args, archive, every)
-    _take(args, archive)
+    if args.follow:
+        _follow(args, archive)
+    elif args.every:
+        _repeat(args, archive, args.every)
+    else:
+        _take(args, archive)
+
+
+def _follow(args: Args, archive: Archive) -> None:
+    """Runs the archiver until SIGTERM or Ctrl-C."""
+    import asyncio
+    import signal
+
+    from kvnode.backup.archiver import Archiver, serve_metrics
+    from kvnode.backup.follower import CALL_SECONDS, WatchClient
+    from kvnode.client.client import Client
+
+    urls = endpoints(args)
+
+    def connect_at(make: Callable[..., Any], timeout: float, turn: int) -> Any:
+        at = turn % max(1, len(urls))
+        return connect_with(make, args, ",".join(urls[at:] + urls[:at]), timeout)
+
+    archiver = Archiver(
+        archive, partial(connect_at, WatchClient, CALL_SECONDS),
+        partial(connect_at, Client, _CALL_SECONDS), _log, args.every,
+        args.keep and args.keep.total_seconds())
+    if args.listen_metrics:
+        serve_metrics(archiver, *args.listen_metrics)
+
+    async def run() -> None:
+        running = asyncio.create_task(archiver.run())
+        for number in signal.SIGTERM, signal.SIGINT:
+            asyncio.get_running_loop().add_signal_handler(number, running.cancel)
+        await asyncio.wait([running])
+        if not running.cancelled():
+            running.result()
+
+    asyncio.run(run())
 
 
 def _take(args: Args, archive: Archive) -> None:
@@ -108,104 +175,136 @@ def _log(text: str) -> None:
 
 @command("", _PLACE, choice("write-out w", "simple or json  [simple]", ("simple", "json")))
 def list_backups(args: Args) -> None:
-    """Lists the verified backups, and the revisions that each of them can restore.
+    """Lists the verified backups, and the periods in which every second can be restored.
 
     kvnode backup list --from s3://bucket/folder
     """
+    from kvnode.backup.periods import list_periods
+
     positional(args, 0, "backup list takes no arguments", "give the location with --from PLACE")
-    found = open_archive(args.to, args).backups()
+    archive = open_archive(args.to, args)
+    rows = [*map(_backup_row, archive.backups()), *_period_rows(list_periods(archive))]
     if args.write_out == "json":
-        rows = [{k: v for k, v in vars(backup).items() if k != "parts"}
-                | {"encrypted": backup.encrypted} for backup in found]
-        write_line(json.dumps(rows))
-        return
-    for backup in found:
-        write_line(f"{backup.name}  revisions {backup.compacted} to {backup.revision}, "
-                   f"{human_bytes(backup.bytes)}, cluster {backup.cluster}"
-                   f"{', encrypted' * backup.encrypted}" if backup.cluster
-                   else f"{backup.name}  damaged")
+        write_line(json.dumps([row for row, _ in rows]))
+    elif rows:
+        write_line(*(line for _, line in rows))
 
 
-@command("[NAME]...", _PLACE, IDENTITY)
+def _backup_row(backup: Backup) -> _Row:
+    row = {"type": "backup", **vars(backup), "encrypted": backup.encrypted}
+    del row["parts"], row["users"]
+    return row, (f"{backup.name}  revisions {backup.compacted} to {backup.revision}, "
+                 f"{human_bytes(backup.bytes)}, cluster {backup.cluster}"
+                 f"{', encrypted' * backup.encrypted}" if backup.cluster
+                 else f"{backup.name}  damaged")
+
+
+def _period_rows(periods: list[Period]) -> Iterator[_Row]:
+    from kvnode.backup.choosing import missing_files
+    from kvnode.backup.periods import time_text
+
+    def span(kind: str, start_ms: int, end_ms: int, text: str, **more: object) -> _Row:
+        start, end = time_text(start_ms), time_text(end_ms)
+        row = {"type": kind, "start": start, "end": end, **more}
+        return row, f"{kind:6}  {start} to {end}  {text}"
+
+    covered_ms = 0
+    for one in sorted(periods, key=lambda one: one.start_ms):
+        if 0 < covered_ms < one.start_ms:
+            yield span("gap", covered_ms, one.start_ms, "can't be restored")
+        covered_ms = max(covered_ms, one.end_ms)
+        damage = f"; damaged: {missing_files(one)}" if one.resumes else ""
+        yield span("period", one.start_ms, one.end_ms,
+                   f"revisions {one.first} to {one.last}, history {one.history}{damage}",
+                   history=one.history, cluster=one.cluster, first=one.first, last=one.last,
+                   damaged=bool(damage))
+        for start_ms, end_ms in one.blind:
+            yield span("late", start_ms, end_ms, "can be restored only by revision")
+
+
+@client_command(
+    "[NAME]...", _PLACE, IDENTITY,
+    Flag("against", "Also restore the newest revision, and compare every key with this cluster",
+         None, "ENDPOINT,..."))
 def verify(args: Args) -> int:
-    """Reads and checks the named backups, or all of them.
+    """Reads and checks the named backups and histories, or all of them.
 
     Without --identity, it checks only the checksums of an encrypted backup. The exit status is 1 if
-    a backup is damaged, if the identity does not decrypt one, or if there are no backups.
+    a backup is damaged, if the identity does not decrypt one, if there are no backups, or if the
+    archive differs from the cluster. With --against, TMPDIR needs twice the size of the database.
 
     kvnode backup verify --from /var/backups/kvnode
+    kvnode backup verify --from s3://bucket/folder --against http://10.0.0.1:2379
     """
+    from kvnode.backup import drill
+    from kvnode.backup.periods import list_periods
+
+    if args.against == "":
+        raise Fault("--against is empty", EXIT_ARGS, "give an endpoint of the cluster")
+    archive = open_archive(args.to, args)
+    backups, periods = archive.backups(), list_periods(archive)
+    if names := args.positional:
+        for name in set(names) - {it for one in backups for it in (one.name, one.history) if it}:
+            raise Fault(f"there is no backup {name}", hint="`kvnode backup list` shows the names")
+        backups = [one for one in backups if one.name in names or one.history in names]
+        periods = [one for one in periods if one.history in names]
+    elif not backups:
+        raise Fault(f"there is no backup in {args.to}")
+    if args.against:        # first, because the cluster will compact the archive's last revision
+        with connect(args, args.against, _CALL_SECONDS) as client:
+            same = drill.compare(archive, periods, client)
+        write_line(f"{same.history}: revision {same.revision} is restored, and its {same.keys} "
+                   f"keys equal the cluster's, which is now at revision {same.cluster_revision}")
+    passed = [_check(one.name, partial(archive.verify, one)) for one in backups]
+    passed += [_check(one.history, partial(drill.verify_period, one)) for one in periods]
+    return 0 if all(passed) else EXIT_ERROR
+
+
+def _check(name: str, verify: Callable[[], bool]) -> bool:
+    """Prints the result of a check, and returns whether it has passed."""
     from kvnode.backup.encryption import NoKeyError
 
-    archive = open_archive(args.to, args)
-    found = archive.backups()
-    if args.positional:
-        found = [_named(found, name) for name in args.positional]
-    elif not found:
-        raise Fault(f"there is no backup in {args.to}")
-    failed = 0
-    for backup in found:
-        try:
-            how = "" if archive.verify(backup) else " by its checksums; --identity also decrypts it"
-            write_line(f"{backup.name}: intact{how}")
-        except CorruptionError as error:
-            failed += 1
-            report(f"{backup.name}: damaged: {error}")
-        except NoKeyError as error:
-            failed += 1
-            report(f"{backup.name}: {error}")
-    return EXIT_ERROR if failed else 0
+    try:
+        how = "" if verify() else " by its checksums; --identity also decrypts it"
+        write_line(f"{name}: intact{how}")
+        return True
+    except CorruptionError as error:
+        report(f"{name}: damaged: {error}")
+    except NoKeyError as error:
+        report(f"{name}: {error}")
+    return False
 
 
-@command("[NAME]", _PLACE, IDENTITY, *RESTORE_FLAGS)
+@command(
+    "[NAME]", _PLACE, IDENTITY,
+    Flag("at", "Restore the state at this time, such as 2027-01-05T14:03:00Z or 15m, or at this "
+         "revision", None, "TIME", parse=parse_when),
+    *RESTORE_FLAGS)
 def restore(args: Args) -> None:
     """Creates a member's data directory from a backup.
 
-    Without NAME it uses the newest backup or, with --revision, the oldest one that contains that
-    revision. Afterwards, start the node with the same member flags.
+    It restores the newest state, or that of --at. NAME is a backup or a history, from `kvnode
+    backup list`. Afterwards, start the node with the same member flags.
 
     kvnode backup restore --from s3://bucket/folder --data-dir /var/lib/kvnode
     kvnode backup restore --from s3://bucket/folder --data-dir /var/lib/kvnode --revision 81234
+    kvnode backup restore --from s3://bucket/folder --data-dir DIR --at 2027-01-05T14:03:00Z
 
-    To restore several members, run it on each machine with the same NAME and --initial-cluster.
+    To restore several members, run it on one machine. On the others, give the NAME and --revision
+    that it prints. All need the same --initial-cluster.
     """
+    from kvnode.backup.choosing import choose
+
+    (name,) = positional(args, 1, "backup restore takes one name") if args.positional else ("",)
+    if args.at is not None and args.revision:
+        raise Fault("--at and --revision both say what to restore", EXIT_ARGS, "give one of them")
+    if isinstance(args.at, int) and args.at < 1:
+        raise Fault(f"there is no revision {args.at}: revisions start at 1", EXIT_ARGS)
     archive = open_archive(args.to, args)
-    backup = _wanted(archive.backups(), args)
-
-    def download(data_dir: str) -> Source:
-        from kvnode.backup.job import scratch, source_of
-
-        with scratch(data_dir) as file:
-            file.writelines(archive.read(backup))
-            return source_of(file)
-
-    restore_member(args, backup.name, download)
-
-
-def _named(found: list[Backup], name: str) -> Backup:
-    for backup in found:
-        if backup.name == name:
-            return backup
-    raise Fault(f"there is no backup {name}", hint="`kvnode backup list` shows the names")
-
-
-def _wanted(found: list[Backup], args: Args) -> Backup:
-    if args.positional:
-        (name,) = positional(args, 1, "backup restore takes one name")
-        found = [_named(found, name)]
-    found = [backup for backup in found if backup.cluster]
-    if not found:
-        raise Fault(f"there is no backup in {args.to}")
-    if len({backup.cluster for backup in found}) > 1:
-        raise Fault("there are backups of several clusters",
-                    hint="choose one by name from `kvnode backup list`")
-    if not args.revision:
-        return found[-1]
-    for backup in found:
-        if backup.compacted <= args.revision <= backup.revision:
-            return backup
-    raise Fault(f"no backup holds revision {args.revision}",
-                hint="`kvnode backup list` shows which revisions each holds")
+    point = (choose(archive, name, time_ms=to_ms(args.at)) if isinstance(args.at, datetime)
+             else choose(archive, name, args.at or args.revision))
+    restore_member(args, f"{point.snapshot.name} at revision {point.revision}",
+                   partial(point.download, archive), point.revision, changes=point.changes())
 
 
 backup = {"": take, "list": list_backups, "verify": verify, "restore": restore}

@@ -6,7 +6,7 @@ etcd 3.5, 3.6 and 3.7.
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from contextlib import closing
 from pathlib import Path
 from shlex import quote
@@ -22,6 +22,7 @@ from kvnode.cli.printing import write_line
 from kvnode.cli.session import client_command, connect, endpoints, output
 
 if TYPE_CHECKING:
+    from kvnode.etcd_files.buckets import Changes
     from kvnode.etcd_files.source import Source
     from kvnode.server.identity import Identity
 
@@ -119,22 +120,23 @@ def restore(args: Args) -> None:
     if args.mark_compacted is False and args.bump_revision:
         raise Fault("--bump-revision requires --mark-compacted", EXIT_ARGS,
                     "--bump-revision 0 leaves the revisions as they are")
-    restore_member(args, path, lambda _: Source(path), check=not args.skip_hash_check)
+    restore_member(args, path, lambda _: Source(path), args.revision, check=not args.skip_hash_check)
 
 
 def restore_member(
-    args: Args, what: str, fetch: Callable[[str], Source], check: bool = True
+    args: Args, what: str, fetch: Callable[[str], Source], revision: int, check: bool = True,
+    changes: Iterable[Changes] = (),
 ) -> None:
     """Creates the data directory that RESTORE_FLAGS describe.
 
-    `fetch(data directory)` opens the snapshot `what`.
+    `fetch(data directory)` opens the snapshot `what`. See also server/restoring.
     """
     from kvnode.server.restoring import new_identity, restore
 
     data_dir, identity = new_identity(member_flags(args))
     with closing(fetch(data_dir)) as source:
-        identity = restore(source, data_dir, identity, args.bump_revision, upto=args.revision,
-                           check=check, wal_dir=args.wal_dir)
+        identity = restore(source, data_dir, identity, args.bump_revision, upto=revision,
+                           check=check, wal_dir=args.wal_dir, changes=changes)
     _finish(args, f"Restored {what}", data_dir, identity)
 
 

@@ -50,7 +50,7 @@ PROGRESS_SECONDS = 60.0
 PAUSE_SECONDS = 0.05, 5.0
 """The first and the longest pause before reopening a stream that ended right after it opened."""
 
-_PROGRESS_REQUEST = b"\x1a\0"
+PROGRESS_REQUEST = b"\x1a\0"
 
 
 class WatchStream:
@@ -94,7 +94,7 @@ class WatchStream:
     def request_progress(self) -> None:
         """Requests a progress notification, which all watches receive through `on_progress`."""
         if self._stream is not None:
-            self._stream.send(_PROGRESS_REQUEST)
+            self._stream.send(PROGRESS_REQUEST)
 
     def on_progress(self, revision: int) -> None:
         """Advances the watches that existed on the member when it sent this notification."""

@@ -27,6 +27,7 @@ import re
 import struct
 from collections.abc import Iterable
 from dataclasses import dataclass
+from typing import Protocol
 
 from google.protobuf.message import DecodeError
 
@@ -194,15 +195,35 @@ def read_members(file: BoltReader) -> MemberTable:
     return MemberTable.of(members)._replace(removed=removed)
 
 
-def fill_store(store: LmdbStore, file: BoltReader, bump: int = 0, upto: int = 0) -> None:
+class Changes(Protocol):
+    """Events in field 11 of `data`, of which the revisions `first` to `last` are imported.
+
+    `leases` has the TTLs of their leases by ID, or 0 for a lease that had ended.
+    """
+
+    @property
+    def data(self) -> bytes: ...
+    @property
+    def first(self) -> int: ...
+    @property
+    def last(self) -> int: ...
+    @property
+    def leases(self) -> dict[int, int]: ...
+
+
+def fill_store(
+    store: LmdbStore, file: BoltReader, bump: int = 0, upto: int = 0,
+    changes: Iterable[Changes] = (),
+) -> None:
     """Imports a file's state into an empty store, except for the cluster id and the members.
 
     A nonzero `bump` raises the revision by that much and compacts up to it. A nonzero `upto` rolls
     the keys back to that revision. Leases, users and alarms are never rolled back.
+    `changes` continue the file's revisions.
     Blocking. Errors: CorruptionError, DiskError, CallerError.
     """
     heads = read_heads(file)
-    newest, state_hash = Importer(store, store.release).run(file, upto)
+    newest, state_hash = Importer(store, store.release).run(file, upto, changes)
     newest = max(newest, heads.revision_min)
     if upto and not heads.revision_min <= upto <= newest:
         raise CallerError(f"revision {upto} is not in {file.path}: it holds {heads.revision_min} "

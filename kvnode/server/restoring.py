@@ -31,7 +31,7 @@ from kvnode.base.errors import CallerError, DiskError
 from kvnode.base.folders import names_in
 from kvnode.base.ids import MemberID
 from kvnode.base.limits import QUOTA_BYTES_DEFAULT, SEGMENT_BYTES_DEFAULT
-from kvnode.etcd_files.buckets import fill_store, read_heads
+from kvnode.etcd_files.buckets import Changes, fill_store, read_heads
 from kvnode.etcd_files.member import EtcdMember
 from kvnode.etcd_files.replay import replay
 from kvnode.etcd_files.source import Source
@@ -158,12 +158,13 @@ def create_member(
 
 def restore(
     source: Source, data_dir: str, identity: Identity, bump: int, *, upto: int = 0,
-    check: bool = True, wal_dir: str = "",
+    check: bool = True, wal_dir: str = "", changes: Iterable[Changes] = (),
 ) -> Identity:
     """Creates `data_dir` for a member of a new cluster that starts with the snapshot's state.
 
     bump: raises the revision by this much and compacts up to it; 0 does neither.
     upto: the revision to restore; 0 is the newest.
+    changes: the revisions after the snapshot, up to `upto`.
     Returns the identity that was stored, which has another cluster ID than `identity`.
     Errors: CallerError, CorruptionError, DiskError, OSError. No files are left after an error.
     """
@@ -176,7 +177,7 @@ def restore(
 
         def fill(store: LmdbStore) -> None:
             try:
-                fill_store(store, source.file, bump, upto)
+                fill_store(store, source.file, bump, upto, changes)
             finally:
                 if checked is not None:
                     checked.result()    # A checksum error is clearer than its consequences.

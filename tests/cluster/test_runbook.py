@@ -366,6 +366,14 @@ def test_a_process_hangs(operator: Operator) -> None:
 
 
 @slow
+def test_the_archive_lags(operator: Operator) -> None:
+    (listing,) = BLOCKS["The archive lags"]
+    follow = ("kvnode backup --to /var/backups/kvnode --follow &\n"
+              f"until {listing.strip()} | grep '^period '; do sleep 1; done")
+    assert "history 0001-" in operator.run(follow, {"/var/backups/kvnode": operator.folder / "a"})
+
+
+@slow
 def test_a_backup_is_overdue(operator: Operator) -> None:
     (backup,) = BLOCKS["A backup is overdue"]
     assert operator.metric(operator.nodes[2], "kvnode_backup_age_seconds") == -1

@@ -17,6 +17,7 @@ import pytest
 import yaml
 
 from tests.deploy.programs import program
+from tests.support.archives import ArchiverProcess
 from tests.support.authority import Authority
 from tests.support.cluster import Cluster
 from tests.support.http_requests import ask
@@ -41,10 +42,13 @@ class Prometheus(Server):
     def __init__(self, folder: Path, cluster: Cluster) -> None:
         (self.port,) = free_ports(1)
         targets = [node.address for node in cluster.nodes]
+        self.archiver = ArchiverProcess(folder / "archive", targets[0])     # a test may start it
         (folder / "prometheus.yml").write_text(yaml.safe_dump({
             "global": {"evaluation_interval": "1s", "scrape_interval": "2s"},
             "rule_files": [str(ALERTS)],
-            "scrape_configs": [{"job_name": JOB, "static_configs": [{"targets": targets}]}],
+            "scrape_configs": [
+                {"job_name": JOB, "static_configs": [{"targets": targets}]},
+                {"job_name": "archiver", "static_configs": [{"targets": [self.archiver.address]}]}],
         }))
         super().__init__(
             [str(program("prometheus")), f"--config.file={folder}/prometheus.yml",
@@ -86,6 +90,7 @@ def prometheus(tmp_path: Path, cluster: Cluster) -> Iterator[Prometheus]:
         yield server
     finally:
         server.kill()
+        server.archiver.kill()
 
 
 def wait_for(get: Callable[[], Any]) -> Any:
@@ -122,6 +127,10 @@ def test_each_alert_links_to_its_section() -> None:
 @pytest.mark.parametrize("alert, series, quiet_at, fires_at", [
     ("KvnodeNoBackup", {"kvnode_backup_age_seconds": "_x1700 0+60x100"}, ["25h", "29h"], "27h"),
     ("KvnodeBackupOverdue", {"kvnode_backup_age_seconds": "0+60x1800"}, ["25h"], "27h"),
+    ("KvnodeArchiveLags", {"kvnode_archive_lag_seconds": "2x60 2+60x20 2x60"}, ["50m", "90m"],
+     "70m"),
+    ("KvnodeArchiverDown", {"kvnode_archive_lag_seconds": "_x30 2x30 _x30 2x30"},
+     ["25m", "55m", "100m"], "80m"),
     ("KvnodeClockSkew", {"kvnode_peer_clock_skew_seconds": "0.2x60 30x10 0x60"}, ["50m", "80m"],
      "65m"),
     ("KvnodeClusterIdMismatch", {"kvnode_cluster_id_mismatches_total": "0x60 0+60x60 3600x60"},
@@ -149,6 +158,7 @@ def test_every_query_returns_data(tmp_path: Path, cluster: Cluster, prometheus: 
     node = cluster.leader()
     subprocess.run([*CLI, "--endpoints", f"http://{node.address}", "backup", "--to",
                     tmp_path / "backups"], check=True, timeout=WAIT_SECONDS_MAX)
+    prometheus.archiver.start()
     missing = set(queries())
     assert len(missing) > len(RULES)
 

@@ -29,7 +29,7 @@ PAGES = [ROOT / name for name in (
     "README.md", "ARCHITECTURE.md", "CONTRIBUTING.md", "CHANGELOG.md", "SECURITY.md",
     "docs/protocol.md", "docs/etcd.md", "docs/operations.md", "docs/security.md",
     "docs/load-testing.md", "docs/benchmarks.md", "docs/deploy.md", "docs/console.md",
-    "docs/pipelines.md", "docs/snapshots.md", "docs/tour.md")]  # fmt: skip
+    "docs/pipelines.md", "docs/snapshots.md", "docs/archive.md", "docs/tour.md")]  # fmt: skip
 PAGES += sorted((ROOT / "docs" / "design").glob("*.md"))
 PAGES += [ROOT / "docs" / "conformance.md", *sorted(ROOT.glob("bindings/*/README.md"))]
 DURATIONS = (("h", 3600), ("m", 60), ("s", 1))

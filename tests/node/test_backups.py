@@ -13,13 +13,13 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from moto.server import ThreadedMotoServer
 
 from kvnode.backup.storage import open_storage
 from kvnode.cli.main import run
 from kvnode.client.client import Client
 from tests.support.etcd import Etcd, find, why_missing
 from tests.support.node import ROOT, Node
+from tests.support.s3 import s3_bucket
 
 PAGE = ROOT / "docs" / "snapshots.md"
 
@@ -33,14 +33,8 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Node]:
 @pytest.fixture
 def s3(monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
     """An S3 server with the bucket that the examples use."""
-    server = ThreadedMotoServer("127.0.0.1", 0, verbose=False)
-    server.start()
-    host, port = server.get_host_and_port()
-    url = f"http://{host}:{port}"
-    urllib.request.urlopen(urllib.request.Request(f"{url}/backups", method="PUT")).close()
-    monkeypatch.setenv("AWS_ENDPOINT_URL", url)
-    yield
-    server.stop()
+    with s3_bucket(monkeypatch):
+        yield
 
 
 def test_documented_backup_commands_work(

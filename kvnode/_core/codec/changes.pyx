@@ -148,7 +148,7 @@ cdef class ChangeBuffer:
         while next_change(&message, &change):
             parts = parts_of(&change)
             if change.revision != self.revision:
-                self.begin_revision(change.revision, parts.time_ms or now_ms)
+                self.begin_revision(change.revision, parts.time_ms or max(now_ms, self.time_ms))
             self.full_crc = add_contents(self.full_crc, &parts)
             self.public_crc = add_numbers(self.public_crc, &parts)
             self.stamped = parts.time_ms != 0

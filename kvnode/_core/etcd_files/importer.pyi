@@ -1,13 +1,18 @@
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 
 from kvnode._core.etcd_files.bolt_reader import BoltReader
 from kvnode._core.storage.store import Store
 
 class KeyTable: ...
 
+class ChangeWalk:
+    def __init__(self, files: Iterable[object]) -> None: ...
+
 class StampBucket:
     def __init__(self, file: BoltReader) -> None: ...
 
 class Importer:
     def __init__(self, store: Store, release: Callable[[], None]) -> None: ...
-    def run(self, file: BoltReader, upto: int) -> tuple[int, int]: ...
+    def run(
+        self, file: BoltReader, upto: int, changes: Iterable[object] = ()
+    ) -> tuple[int, int]: ...

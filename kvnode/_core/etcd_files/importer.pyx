@@ -19,9 +19,11 @@ from libc.string cimport memcpy, memset
 
 from kvnode._core.bytes.buf cimport (
     kv_arena, kv_arena_alloc, kv_arena_free, kv_buf, kv_buf_clear, kv_buf_free, kv_load_be64,
-    kv_put_bytes, kv_slice, kv_slice_cmp,
+    kv_put_bytes, kv_slice, kv_slice_cmp, kv_store_be64,
 )
 from kvnode._core.bytes.protobuf_fields cimport Fields, fields_of, next_field, read_int
+from kvnode._core.bytes.slices cimport slice_of
+from kvnode._core.codec.changes cimport Change, next_change
 from kvnode._core.codec.kv_messages cimport KeyValue, decode_kv
 from kvnode._core.codec.stamp_messages cimport StampMessage, decode_stamp, stamp_of_kv
 from kvnode._core.etcd_files.bolt_reader cimport BoltReader, Walk
@@ -47,6 +49,7 @@ from kvnode._core.storage.store cimport (
 from kvnode._core.storage.store_txn cimport WriteTxn
 
 from kvnode.base.errors import CorruptionError, DiskError
+from kvnode.base.limits import ENDED_LEASE_SECONDS
 
 cdef enum:
     SLICE_BYTES = 8 << 20
@@ -149,6 +152,51 @@ cdef class StampBucket:
             self.more = self.walk.next(&self.name, &self.value)
 
 
+cdef class ChangeWalk:
+    """Yields the events of an archive as if they were further records of the file."""
+
+    cdef object files          # an iterator of `Changes`, see etcd_files/buckets
+    cdef object current        # owns the bytes of `message`
+    cdef Fields message
+    cdef int64_t first, last, revision
+    cdef uint64_t sub
+    cdef uint8_t name[REVISION_BYTES + 1]
+    cdef dict leases           # the TTL by ID; 0 if it is only known that the lease has ended
+
+    def __cinit__(self, files):
+        self.files = iter(files)
+        self.leases = {}
+
+    cdef bint next_file(self) except -1 with gil:
+        self.current = next(self.files, None)
+        if self.current is None:
+            return False
+        cdef kv_slice data = slice_of(self.current.data)
+        self.message = fields_of(data.p, data.n)
+        self.first, self.last = self.current.first, self.current.last
+        for id, ttl in self.current.leases.items():
+            self.leases[id] = ttl or self.leases.get(id, 0)
+        return True
+
+    cdef bint next(self, kv_slice *name, kv_slice *value) except -1 nogil:
+        cdef Change change
+        while True:
+            if not next_change(&self.message, &change):
+                if not self.next_file():
+                    return False
+            elif self.first <= change.revision <= self.last:
+                break
+        self.sub = self.sub + 1 if change.revision == self.revision else 0
+        self.revision = change.revision
+        kv_store_be64(self.name, change.revision)
+        self.name[8] = c"_"
+        kv_store_be64(self.name + 9, self.sub)
+        self.name[REVISION_BYTES] = c"t"
+        name[0] = kv_slice(&self.name[0], REVISION_BYTES + change.deleted)
+        value[0] = change.kv
+        return True
+
+
 cdef class Importer:
     """Fills a store. `release` is called after each slice to release the memory that it mapped."""
 
@@ -159,6 +207,7 @@ cdef class Importer:
     cdef Walk walk
     cdef StampBucket stamps
     cdef uint64_t stamped      # the revision that w.stamp belongs to
+    cdef ChangeWalk changes    # is read instead of `walk` if that is None
     cdef object release
     cdef uint64_t revision     # the newest revision read
     cdef uint64_t upto
@@ -172,8 +221,8 @@ cdef class Importer:
     def __dealloc__(self):
         writer_free(&self.w)
 
-    def run(self, BoltReader file not None, uint64_t upto):
-        """Imports the file and returns (its newest revision, the state hash).
+    def run(self, BoltReader file not None, uint64_t upto, changes=()):
+        """Imports the file, and then the `changes`. Returns (the newest revision, the state hash).
 
         Records after revision `upto` are skipped, unless it is 0. Blocking, mostly without the GIL.
         Errors: CorruptionError, DiskError.
@@ -182,6 +231,8 @@ cdef class Importer:
         self.stamps = StampBucket(file)
         self.add_bucket(file.walk(b"lease"), Importer.add_lease)
         self.add_bucket(file.walk(b"key"), Importer.add_record)
+        self.changes = ChangeWalk(changes)
+        self.add_bucket(None, Importer.add_record)
         self.flush_keys()
         with self.begin() as txn:
             if not self.add_missing_leases():
@@ -207,6 +258,8 @@ cdef class Importer:
         if rc == REC_FAILED:
             text = self.store.ops.last_error(self.store.ops.env)
             raise DiskError(f"cannot write to the store: {text.decode('utf-8', 'replace')}")
+        if self.walk is None:
+            raise CorruptionError("a change in the archive is malformed")
         raise CorruptionError("the database has a malformed entry", self.walk.file.path,
                               self.walk.page_number * self.walk.file.page_bytes)
 
@@ -227,7 +280,8 @@ cdef class Importer:
         cdef size_t spent = 0
         cdef kv_slice key, value
         while spent < SLICE_BYTES and self.keys.used < TABLE_BYTES:
-            if not self.walk.next(&key, &value):
+            if not (self.changes.next(&key, &value) if self.walk is None
+                    else self.walk.next(&key, &value)):
                 return False
             self.check(add(self, key, value))
             spent += key.n + value.n
@@ -337,10 +391,11 @@ cdef class Importer:
             fold(&self.w.hash, crc)
         return rc
 
-    cdef bint add_missing_leases(self) noexcept nogil:
+    cdef bint add_missing_leases(self) except -1:
         """Creates the leases that keys refer to but the file lacks. Returns False on failure.
 
-        etcd keeps such keys forever, so these leases get the maximum TTL.
+        etcd keeps such keys forever, so these leases get the maximum TTL, unless the changes say
+        more about them.
         """
         cdef uint8_t entry[LEASE_KEY_BYTES]
         cdef kv_slice key, value, no_key = kv_slice(NULL, 0)
@@ -348,7 +403,6 @@ cdef class Importer:
         cdef Lease lease
         cdef void *cur
         cdef int rc = REC_OK, st
-        lease.ttl = lease_ttl_max()
         lease.remaining = 0
         st = self.w.ops.cursor_open(self.w.txn, TREE_LEASE_KEYS, &cur)
         if st == ST_OK:
@@ -356,7 +410,11 @@ cdef class Importer:
             while st == ST_OK and rc == REC_OK:
                 id = kv_load_be64(key.p)
                 rc = find_lease(self.w.ops, self.w.txn, <int64_t>id)
-                if rc == REC_NONE:
+                ttl = self.changes.leases.get(<int64_t>id, -1)
+                if rc == REC_NONE or (rc == REC_OK and ttl > 0):    # an ID can be granted again
+                    lease.ttl = lease_ttl_max()
+                    if 0 <= ttl < lease.ttl:
+                        lease.ttl = ttl or ENDED_LEASE_SECONDS
                     rc = lease_put(&self.w, <int64_t>id, &lease)
                 if id == ~<uint64_t>0:
                     st = ST_NOTFOUND

@@ -1,7 +1,7 @@
 """Computes the hash, revision and key count that `etcdutl snapshot status` reports.
 
-Caller: kvnode/etcd_files/source. The hash is a CRC-32C over each bucket's name, followed by its
-keys and values. All live keys are held in memory.
+Callers: etcd_files/source, backup/job. The hash is a CRC-32C over each bucket's name, followed by
+its keys and values. All live keys are held in memory.
 """
 
 from libc.stdint cimport uint32_t
@@ -40,3 +40,19 @@ def summarize(BoltReader file not None):
                 else:
                     live.discard(bytes_of(kv.key))
     return crc, revision, len(live)
+
+
+def newest_revision(BoltReader file not None):
+    """Returns the revision of `summarize`, without the GIL and in constant memory.
+
+    Errors: CorruptionError.
+    """
+    cdef unsigned long long revision = 0
+    cdef kv_slice key, value
+    cdef Walk walk = file.walk(b"key")
+    with nogil:
+        while walk.next(&key, &value):
+            if key.n < 17:
+                walk.damaged()
+            revision = kv_load_be64(key.p)
+    return revision

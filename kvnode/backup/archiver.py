@@ -1,0 +1,233 @@
+"""The archiver: keeps a cluster's snapshots and changes in an archive. Caller: cli/backup.
+
+`Archiver.run` starts one follower after another, each where the archive ends. A thread takes the
+snapshots and prunes meanwhile, so neither of these delays the changes.
+
+Invariants:
+  1. The position always comes from the archive, never from memory. Another archiver may have gone
+     further, on a cluster that has since been restored.
+  2. A cluster that can't be shown to continue a history begins a new one.
+  3. A snapshot joins a history only after a later probe has been stored there. So it is of the same
+     cluster, and the changes reach it.
+  4. The lag is the age of the newest stored probe in a history that has a snapshot.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import threading
+import time
+from collections.abc import Callable
+from contextlib import suppress
+from dataclasses import replace
+from functools import partial
+from typing import NoReturn
+
+import prometheus_client
+
+from kvnode.backup import follower, job
+from kvnode.backup.archive import Archive, Backup
+from kvnode.backup.changes import ChangeFile, cluster_of, last_file, list_histories, next_history
+from kvnode.backup.follower import Follower, Probe, WatchClient, now_ms
+from kvnode.backup.periods import listed_snapshots
+from kvnode.backup.pruning import prune
+from kvnode.base.errors import CompactedError, KvnodeError, StoreReplacedError, UnavailableError
+from kvnode.client.client import Client
+from kvnode.client.threads import in_thread
+
+SNAPSHOT_SECONDS = 86_400.0
+USERS_SECONDS = 5.0
+"""How often the archiver asks whether the users have changed."""
+PRUNE_SECONDS = 3600.0
+SNAPSHOT_RETRY_SECONDS_MAX = 600.0
+
+
+class Archiver:
+    """Archives one cluster.
+
+    connect_watch, connect: return a new client. The argument grows after each failure, and says
+        which endpoint to try first.
+    every: the seconds between snapshots. 0 means a day, or `keep` if that is shorter.
+    keep: the seconds for which every time stays restorable. 0 means for ever.
+    """
+
+    def __init__(
+        self, archive: Archive, connect_watch: Callable[[int], WatchClient],
+        connect: Callable[[int], Client], log: Callable[[str], None], every: float = 0,
+        keep: float = 0,
+    ) -> None:
+        self._archive = archive
+        self._connect_watch = connect_watch
+        self._connect = connect
+        self._log = log
+        self._every = every or min(SNAPSHOT_SECONDS, keep or SNAPSHOT_SECONDS)
+        self._keep = keep
+        self._follower: Follower | None = None
+        self._ended: tuple[str, int] | None = None      # a history and its last revision
+        self._safe_at = time.monotonic()
+        self._with_snapshot = ""                        # a history
+        # The two threads share these:
+        self._changed = threading.Condition()
+        self._history = ""
+        self._stored_at = 0.0                           # of the newest stored probe
+        self._in_doubt = False
+        self._stopped = False
+
+    def lag(self) -> float:
+        """Returns the seconds of writes that would be lost if the cluster were lost now."""
+        return time.monotonic() - self._safe_at
+
+    async def run(self) -> NoReturn:
+        """Archives until it is cancelled. It logs failures, and tries again."""
+        keeping = asyncio.ensure_future(in_thread(self._keep_snapshots))
+        following = asyncio.ensure_future(self._keep_following())
+        try:
+            done, _ = await asyncio.wait([keeping, following], return_when=asyncio.FIRST_COMPLETED)
+            raise AssertionError(done.pop().result())
+        finally:
+            with self._changed:
+                self._stopped = True
+                self._changed.notify_all()
+            keeping.cancel()
+            following.cancel()
+            await asyncio.gather(keeping, following, return_exceptions=True)
+
+    # --- changes ----------------------------------------------------------------------------------
+
+    async def _keep_following(self) -> None:
+        turn = failures = 0
+        while True:
+            stored_at = self._stored_at
+            try:
+                async with self._connect_watch(turn) as client:
+                    await self._follow(client, failures)
+            except (KvnodeError, OSError) as error:
+                self._log(f"the watch has ended: {error or 'no member responds'}")
+            turn += 1
+            failures = failures + 1 if stored_at == self._stored_at else 0
+            await asyncio.sleep(follower.TICK_SECONDS * min(failures, 10) / 4)
+
+    async def _follow(self, client: WatchClient, failures: int) -> None:
+        """Runs one follower. Errors: the client's, the storage's."""
+        cluster = (await client.range(job.NO_KEY)).header.cluster_id
+        known, tail = await in_thread(partial(self._find_tail, f"{cluster:x}"))
+        if tail and not self._history:      # a restart must not hide the lag
+            self._safe_at = min(self._safe_at, time.monotonic() - (now_ms() - tail.end_ms) / 1000)
+        if tail is None or (tail.history, tail.last) == self._ended:
+            revision = (await client.range(job.NO_KEY)).revision
+            tail = ChangeFile(next_history(known, f"{cluster:x}"), "", revision, revision, 0, 0, 0)
+        before = self._follower
+        exact = before.exact if before and before.continues and before.tail == tail else None
+        # A slow link may need longer for one message, so each failure doubles the patience.
+        current = self._follower = Follower(
+            client, self._archive, tail, self._on_stored, self._log,
+            follower.STALL_SECONDS * 2 ** min(failures, 5))
+        try:
+            await current.run(cluster, exact)
+        except (CompactedError, StoreReplacedError) as error:
+            # The next try begins a new history, unless another archiver has gone further.
+            self._ended = tail.history, current.tail.last
+            self._log(f"history {tail.history} ends at revision {current.tail.last}: {error}")
+
+    def _find_tail(self, cluster: str) -> tuple[list[str], ChangeFile | None]:
+        """Returns all histories with files, and the last file of the cluster's newest one."""
+        storage = self._archive.storage
+        known = list_histories(storage)
+        while known and last_file(storage, known[-1]) is None:      # it is just being created
+            known.pop()
+        own = [history for history in known if cluster_of(history) == cluster]
+        return known, last_file(storage, own[-1]) if own else None
+
+    def _on_stored(self, probe: Probe) -> None:
+        assert self._follower
+        tail = self._follower.tail
+        with self._changed:
+            if self._history != tail.history:
+                self._log(f"archiving history {tail.history}, now at revision {tail.last}")
+            self._history, self._stored_at = tail.history, probe.monotonic
+            self._in_doubt |= not self._follower.is_certain
+            self._follower.is_certain = True
+            if self._with_snapshot == tail.history:
+                self._safe_at = probe.monotonic
+            self._changed.notify_all()
+
+    # --- snapshots and pruning, in their own thread -----------------------------------------------
+
+    def _keep_snapshots(self) -> None:
+        turn = failures = 0
+        while self._wait_until(lambda: bool(self._history)):
+            history, started = self._history, time.monotonic()
+            try:
+                with self._connect(turn) as client:
+                    self._tend(client, history)
+            except (KvnodeError, OSError) as error:
+                turn += 1
+                failures = failures + 1 if time.monotonic() < started + PRUNE_SECONDS else 1
+                pause = min(follower.TICK_SECONDS * 2.0 ** min(failures, 10),
+                            SNAPSHOT_RETRY_SECONDS_MAX)
+                if not self._stopped:
+                    self._log(f"snapshots and pruning wait for {pause:g}s: {error}")
+                self._rest(history, pause)
+
+    def _tend(self, client: Client, history: str) -> None:
+        """Takes a history's snapshots and prunes, until another history begins."""
+        newest, prune_at, pause = None, 0.0, 0.0
+        while self._rest(history, pause):
+            pause = min(USERS_SECONDS, self._every)
+            status = client.auth_status()
+            users = status.auth_revision << 1 | status.enabled
+            if self._is_due(newest, users):     # another archiver may have taken it
+                found = listed_snapshots(self._archive.storage, history, self._archive.backups())
+                newest = found[-1] if found else None
+            if newest:
+                self._with_snapshot = history
+            if self._is_due(newest, users):
+                started = time.monotonic()
+                newest = self._take_snapshot(client, history, users)
+                pause = max(pause, min(time.monotonic() - started, self._every))
+            if self._keep and time.monotonic() >= prune_at:
+                for text in prune(self._archive, history, round(self._keep * 1000), now_ms()):
+                    self._log(text)
+                prune_at = time.monotonic() + min(PRUNE_SECONDS, self._keep / 2)
+
+    def _is_due(self, newest: Backup | None, users: int) -> bool:
+        return (newest is None or newest.users != users or self._in_doubt
+                or abs(time.time() - newest.taken) >= self._every)
+
+    def _take_snapshot(self, client: Client, history: str, users: int) -> Backup:
+        def confirm(snapshot: Backup) -> Backup:
+            now = time.monotonic()
+            self._wait_until(lambda: self._stored_at > now or self._history != history)
+            if self._stopped or self._history != history or snapshot.cluster != cluster_of(history):
+                raise UnavailableError(f"history {history} has ended during its snapshot")
+            return replace(snapshot, history=history, users=users)
+
+        answers_doubt = self._in_doubt
+        snapshot = job.take(client, self._archive, confirm)
+        with self._changed:
+            self._in_doubt &= not answers_doubt
+            self._with_snapshot = history
+        self._log(f"backup {snapshot.name} is verified: revision {snapshot.revision}")
+        with suppress(KvnodeError):
+            job.report(client, snapshot)
+        return snapshot
+
+    def _rest(self, history: str, seconds: float) -> bool:
+        """Sleeps. Returns False as soon as the history has ended, or the archiver has stopped."""
+        return (self._wait_until(lambda: self._history != history, seconds)
+                and self._history == history)
+
+    def _wait_until(self, done: Callable[[], bool], seconds: float | None = None) -> bool:
+        """Returns False if the archiver has stopped."""
+        with self._changed:
+            self._changed.wait_for(lambda: self._stopped or done(), seconds)
+            return not self._stopped
+
+
+def serve_metrics(archiver: Archiver, host: str, port: int) -> None:
+    """Serves /metrics in a thread, until the process exits. Errors: OSError."""
+    registry = prometheus_client.CollectorRegistry()
+    prometheus_client.Gauge(
+        "kvnode_archive_lag_seconds", "Seconds of writes that the archive can't restore yet.",
+        registry=registry).set_function(archiver.lag)
+    prometheus_client.start_http_server(port, host, registry)

@@ -1,0 +1,112 @@
+"""Chooses the snapshot and the changes for a restore. Callers: cli/backup, backup/drill.
+
+Invariant: a restore gets exactly the time or revision that was asked for, or is refused.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from dataclasses import replace
+from typing import NamedTuple
+
+from kvnode.backup.archive import Archive, Backup
+from kvnode.backup.changes import Changes
+from kvnode.backup.job import scratch, source_of
+from kvnode.backup.periods import (
+    NotArchivedError,
+    Period,
+    list_periods,
+    period_at,
+    period_with,
+)
+from kvnode.base.errors import CorruptionError
+from kvnode.etcd_files.source import Source
+
+
+class RestorePoint(NamedTuple):
+    """A snapshot, and the revision to restore. If that is later, `period` has the changes."""
+
+    snapshot: Backup
+    revision: int
+    period: Period | None = None
+
+    def download(self, archive: Archive, destination: str) -> Source:
+        """Opens a local copy of the snapshot. Errors: those of `Archive.read`."""
+        with scratch(destination) as file:
+            file.writelines(archive.read(self.snapshot))
+            return source_of(file)
+
+    def changes(self) -> Iterator[Changes]:
+        """Yields the changes after the snapshot. Errors: those of `Period.read`."""
+        if self.period:
+            yield from self.period.read(self.snapshot.revision + 1, self.revision)
+
+
+def point_in(period: Period, revision: int, time_ms: int | None = None) -> RestorePoint:
+    return RestorePoint(period.snapshot_for(revision, time_ms), revision, period)
+
+
+def choose(
+    archive: Archive, name: str = "", revision: int = 0, time_ms: int | None = None
+) -> RestorePoint:
+    """Returns how to restore a revision or a time, or else the newest state.
+
+    name: use only this history, or only this snapshot and the changes after it.
+    Errors: NotArchivedError, CorruptionError, NoKeyError, the storage's.
+    """
+    backups = [one for one in archive.backups() if one.cluster]
+    periods = list_periods(archive)
+    if name:
+        backups = [one for one in backups if name in (one.name, one.history)]
+        if not backups:
+            raise NotArchivedError(
+                f"there is no backup {name}; `kvnode backup list` shows the names")
+        if backups[0].name == name and not revision and time_ms is None:
+            return RestorePoint(backups[0], backups[0].revision)
+        periods = [replace(one, snapshots=own, start_ms=max(one.start_ms, own[0].taken * 1000))
+                   for one in periods if (own := [it for it in one.snapshots if it in backups])]
+    if not backups:
+        raise NotArchivedError(f"there is no backup in {archive.storage.place}")
+    if time_ms is not None:
+        period = period_at(periods, time_ms)
+        return point_in(period, period.revision_at(time_ms), time_ms)
+    if any(one.first <= revision <= one.last for one in periods):
+        return point_in(period_with(periods, revision), revision)
+    if periods and not revision:
+        newest = max(periods, key=lambda one: one.end_ms)
+        if backups[-1].taken * 1000 <= newest.end_ms:
+            return _end_of(newest, periods)
+    return _among_snapshots(backups, revision)
+
+
+def _end_of(newest: Period, periods: list[Period]) -> RestorePoint:
+    if any(one.cluster != newest.cluster and one.end_ms > newest.start_ms for one in periods):
+        raise _several_clusters()
+    if newest.resumes:
+        raise CorruptionError(f"{missing_files(newest)}; --at {newest.last} restores the last "
+                              "revision before them")
+    return point_in(newest, newest.last)
+
+
+def _among_snapshots(backups: list[Backup], revision: int) -> RestorePoint:
+    """Returns the newest snapshot, or the oldest one that holds a revision."""
+    holding = [one for one in backups if one.compacted <= revision <= one.revision]
+    if revision and not holding:
+        raise NotArchivedError(f"no backup holds revision {revision}; `kvnode backup list` shows "
+                               "which revisions each holds")
+    histories = {one.history for one in holding if one.history}
+    if len({one.cluster for one in backups}) > 1 or len(histories) > 1:
+        raise _several_clusters()
+    snapshot = holding[0] if revision else backups[-1]
+    return RestorePoint(snapshot, revision or snapshot.revision)
+
+
+def _several_clusters() -> NotArchivedError:
+    return NotArchivedError("there are backups of several clusters; choose one by name from "
+                            "`kvnode backup list`")
+
+
+def missing_files(period: Period) -> str:
+    """Describes the damage of a period whose `resumes` is set."""
+    return (f"the files for the revisions {period.last + 1} to {period.resumes - 1} of history "
+            f"{period.history} are missing")

@@ -1,0 +1,128 @@
+"""Checks the changes in an archive, and compares a restore with the cluster. Caller: cli/backup.
+
+Invariant: the comparison uses the importer of a real restore. It reads the cluster first, so a
+compaction during a long restore does not spoil it.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import tempfile
+from collections.abc import Iterator
+from contextlib import closing
+from functools import partial
+from itertools import zip_longest
+from pathlib import Path
+from typing import NamedTuple
+
+from kvnode._core.mvcc.ranges import RangeReader
+from kvnode._core.storage.lmdb_store import LmdbStore
+from kvnode.backup.archive import Archive
+from kvnode.backup.changes import cluster_of, fetch_ahead, list_histories
+from kvnode.backup.choosing import missing_files, point_in
+from kvnode.backup.job import NO_KEY, scratch
+from kvnode.backup.periods import NotArchivedError, Period
+from kvnode.base.codes import Code, Kind
+from kvnode.base.errors import CorruptionError, RequestError
+from kvnode.base.folders import temporary_folder
+from kvnode.base.limits import QUOTA_BYTES_DEFAULT
+from kvnode.client.client import Client
+from kvnode.client.messages import range_request
+from kvnode.client.results import KeyValue, RangeResult
+from kvnode.etcd_files.buckets import fill_store
+from kvnode.pipeline.errors import PipelineError
+from kvnode.pipeline.store_reader import StoreReader
+from kvnode.storage.store import create_generation
+
+_ALL = b"\0"
+_PAGE_KEYS = 100
+_DIGEST_BYTES = 16
+
+
+class Comparison(NamedTuple):
+    """The archive and the cluster have the same `keys` keys at `revision`."""
+
+    history: str
+    revision: int
+    keys: int
+    cluster_revision: int
+
+
+def verify_period(period: Period) -> bool:
+    """Reads and checks all changes of a period.
+
+    Returns False if it could check only the checksums, because there is no private key.
+    Errors: CorruptionError, and those of `Period.read`.
+    """
+    archive, span = period.archive, (period.first + 1, period.last)
+    if period.resumes:
+        raise CorruptionError(missing_files(period))
+    if archive.keys.decrypts or not any(file.name.endswith(".age") for file in period.files(*span)):
+        for _ in period.read(*span):
+            pass
+        return True
+    for _ in fetch_ahead(archive.files.check, (file.name for file in period.files(*span))):
+        pass
+    return False
+
+
+def compare(archive: Archive, periods: list[Period], client: Client) -> Comparison:
+    """Restores the newest revision of the client's cluster, and compares every key.
+
+    Errors: CorruptionError if they differ, NotArchivedError, those of the archive and the client.
+    """
+    now = client.range(NO_KEY).header
+    own = [one for one in periods if one.cluster == f"{now.cluster_id:x}"]
+    if not own:
+        others = ", ".join(sorted(set(map(cluster_of, list_histories(archive.storage))))) or "none"
+        raise NotArchivedError(f"the archive has no period of cluster {now.cluster_id:x} (it has: "
+                               f"{others}); run `kvnode backup --follow` for this cluster")
+    point = point_in(own[-1], own[-1].last)
+    with scratch() as live, tempfile.TemporaryDirectory(
+            dir=temporary_folder("/var/tmp", "/tmp") or None) as folder:
+        try:
+            for page in StoreReader(client, point.revision).pages(_ALL, _ALL):
+                live.writelines(map(_digest, page))
+        except PipelineError as error:
+            raise NotArchivedError(
+                f"the archive ends at revision {point.revision}, which the cluster at revision "
+                f"{now.revision} does not have; check that the archiver runs") from error
+        keys = live.tell() // _DIGEST_BYTES
+        live.seek(0)
+
+        def fill_and_compare(store: LmdbStore) -> None:
+            with closing(point.download(archive, folder)) as source:
+                source.check()
+                fill_store(store, source.file, 0, point.revision, point.changes())
+            for restored, digest in zip_longest(
+                    keys_of(store), iter(partial(live.read, _DIGEST_BYTES), b"")):
+                if restored is None or _digest(restored) != digest:
+                    where = f"at or before the key {restored.key!r}" if restored else "at the end"
+                    raise CorruptionError(
+                        f"the archive differs from the cluster at revision {point.revision}, "
+                        f"{where}; take a new backup, and compare the members' hashes")
+
+        create_generation(Path(folder), 1, QUOTA_BYTES_DEFAULT, fill_and_compare)
+    return Comparison(own[-1].history, point.revision, keys, now.revision)
+
+
+def _digest(kv: KeyValue) -> bytes:
+    numbers = b"%d %d %d %d %d " % (
+        len(kv.key), kv.create_revision, kv.mod_revision, kv.version, kv.lease)
+    return hashlib.sha256(numbers + kv.key + kv.value).digest()[:_DIGEST_BYTES]
+
+
+def keys_of(store: LmdbStore) -> Iterator[KeyValue]:
+    """Yields the keys of a store that no node serves, in order."""
+    start = _ALL
+    while True:
+        with closing(RangeReader(store)) as reader:
+            reader.refresh()
+            code, body = reader.serve(Kind.RANGE, range_request(start, _ALL, limit=_PAGE_KEYS))
+        if code:
+            raise RequestError(Code(code))
+        page = RangeResult.decode(body)
+        yield from page.kvs
+        if not page.more:
+            return
+        start = page.kvs[-1].key + b"\0"

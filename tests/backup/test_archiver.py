@@ -1,0 +1,328 @@
+"""The archiver on real servers: restores are exact, and no gap is silent."""
+
+from __future__ import annotations
+
+import json
+import shutil
+import threading
+import time
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from kvnode.backup import follower
+from kvnode.backup.archive import Archive
+from kvnode.backup.changes import list_histories
+from kvnode.backup.choosing import choose
+from kvnode.backup.encryption import Keys
+from kvnode.backup.periods import NotArchivedError, list_periods, time_text
+from kvnode.backup.storage import Folder
+from kvnode.base.errors import DiskError
+from kvnode.base.limits import ENDED_LEASE_SECONDS, REVISION_BUMP
+from kvnode.cli.main import run
+from kvnode.client.client import Client
+from tests.support.archives import Following, hurry, live, restored
+from tests.support.etcd import Etcd, find, why_missing
+from tests.support.linear import wait_until
+from tests.support.node import Node
+
+needs_etcd = pytest.mark.skipif(find("etcd", build=False) is None, reason=why_missing())
+
+
+@pytest.fixture(autouse=True)
+def quick_ticks(monkeypatch: pytest.MonkeyPatch) -> None:
+    hurry(monkeypatch)
+
+
+@pytest.fixture(scope="module")
+def url(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
+    with Node(tmp_path_factory.mktemp("cluster") / "data") as node:
+        yield f"http://{node.address}"
+
+
+@pytest.fixture
+def client(url: str) -> Iterator[Client]:
+    with Client(url, 60) as client:
+        client.delete("", prefix=True)
+        yield client
+
+
+@pytest.fixture
+def archive(tmp_path: Path) -> Archive:
+    return Archive(Folder(str(tmp_path / "archive")))
+
+
+def kvnode(archive: Archive, *words: object) -> int:
+    return run(["backup", *map(str, words), "--from", archive.storage.place])
+
+
+def listed(archive: Archive, capfd: pytest.CaptureFixture[str]) -> list[str]:
+    capfd.readouterr()
+    assert kvnode(archive, "list", "-w", "json") == 0
+    return [row["type"] for row in json.loads(capfd.readouterr().out) if row["type"] != "backup"]
+
+
+def moment() -> int:
+    """Returns a time that is after all earlier writes, and before all later ones."""
+    time.sleep(0.003)
+    now = follower.now_ms()
+    time.sleep(0.003)
+    return now
+
+
+def test_a_restore_has_the_keys_and_leases_of_its_time(
+    url: str, client: Client, archive: Archive, tmp_path: Path
+) -> None:
+    """The snapshot has a lease that ends later. That drops no write after it."""
+    old = client.grant(500).id
+    client.put("old", "1", lease=old)
+    with Following(archive, url) as following:
+        following.wait(client)
+        new = client.grant(700).id
+        client.put("new", "2", lease=new)
+        client.put("old", "3", lease=old)
+        following.wait(client)
+        client.revoke(old)
+        client.put("after", "4")
+        following.wait(client)
+    brief = client.grant(900).id
+    revision, at_ms = client.put("brief", "5", lease=brief).revision, moment()
+    expected = live(client)
+    client.revoke(brief)
+    client.delete("", prefix=True)
+    with Following(archive, url) as following:
+        period = following.wait(client)
+    assert len(list_periods(archive)) == len(period.snapshots) == 1
+    for one in range(period.first, period.last + 1):
+        assert restored(archive, revision=one) == live(client, one)
+    assert kvnode(archive, "restore", "--at", time_text(at_ms), "--data-dir", tmp_path / "r") == 0
+    with Node(tmp_path / "r") as node, Client(f"http://{node.address}", 60) as second:
+        assert live(second) == expected
+        assert second.range("any").revision == revision + REVISION_BUMP
+        assert second.time_to_live(new, keys=True).keys == [b"new"]
+        assert [second.time_to_live(id).granted_ttl for id in (new, brief)] == [
+            700, ENDED_LEASE_SECONDS]
+        assert second.range("new", stamps=True).kvs == client.range(
+            "new", revision=revision, stamps=True).kvs
+
+        # The restored cluster backs up to the same place.
+        with Following(archive, f"http://{node.address}") as following:
+            following.wait(second)
+            second.put("later", "6")
+            following.wait(second)
+        assert len(list_histories(archive.storage)) == 2
+        assert restored(archive) == live(second)
+        assert restored(archive, time_ms=at_ms) == expected
+
+
+def test_two_archivers_write_one_history(url: str, client: Client, archive: Archive) -> None:
+    with Following(archive, url) as one, Following(archive, url) as other:
+        first = one.wait(client).last
+        wait_until("both follow", lambda: one.log and other.log)
+        for number in range(60):
+            client.put(f"key{number % 7}", str(number))
+            time.sleep(0.004)
+        one.wait(client)
+    (period,) = list_periods(archive)
+    revisions = [event.kv.mod_revision for changes in period.read(first + 1, period.last)
+                 for event in changes.events()]
+    assert revisions == list(range(first + 1, first + 61))
+    for revision in revisions[::20]:
+        assert restored(archive, revision=revision) == live(client, revision)
+
+
+@pytest.mark.parametrize("missed", [0, 1, 2])
+def test_a_compaction_leaves_a_listed_gap(
+    url: str, client: Client, archive: Archive, tmp_path: Path, missed: int,
+    capfd: pytest.CaptureFixture[str],
+) -> None:
+    """The compacted revision is a deletion. If the archive has it, there is no gap."""
+    for key in "abcd":
+        client.put(key, "1")
+    with Following(archive, url) as following:
+        following.wait(client)
+        client.delete("a")
+        following.wait(client)
+    inside = moment()
+    for key in "bc"[:missed]:
+        client.delete(key)
+    client.compact(client.range("any").revision, physical=True)
+    with Following(archive, url) as following:
+        following.wait(client)
+        client.put("e", "2")
+        following.wait(client)
+    assert restored(archive) == live(client)
+    assert listed(archive, capfd) == (["period", "gap", "period"] if missed else ["period"])
+    status = kvnode(archive, "restore", "--at", time_text(inside), "--data-dir", tmp_path / "r")
+    assert status == bool(missed) != (tmp_path / "r").exists()
+    assert ("it has a gap from" in capfd.readouterr().err) == bool(missed)
+
+
+class Stalling(Folder):
+    """A storage that hangs, and then fails once, while `works` is not set."""
+
+    def __init__(self, path: str) -> None:
+        super().__init__(path)
+        self.works = threading.Event()
+        self.works.set()
+
+    def write(self, name: str, data: bytes) -> None:
+        if not self.works.is_set():
+            self.works.wait()
+            raise DiskError("timed out")
+        super().write(name, data)
+
+
+def test_a_stalled_bucket_stops_the_reading_and_raises_the_lag(
+    url: str, client: Client, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(follower, "FILE_BYTES", 50_000)
+    storage = Stalling(str(tmp_path))
+    with Following(Archive(storage), url) as following:
+        archiver = following.archiver
+        following.wait(client)
+        idle_since = time.monotonic()
+        wait_until("an idle cluster has no lag",
+                   lambda: archiver.lag() < (time.monotonic() - idle_since) / 3)
+        storage.works.clear()
+        try:
+            wait_until("the lag rises", lambda: archiver.lag() > 0.5)
+            for number in range(100):
+                last = client.put(f"key{number % 5}", bytes(40_000)).revision
+            stalled_at = time.monotonic()
+            assert archiver._follower
+            events = archiver._follower.events
+            wait_until("the buffer is full", lambda: events.size >= 50_000)
+            wait_until("the lag rises", lambda: time.monotonic() > stalled_at + 0.3)
+            assert events.last < last and archiver.lag() > 0.8
+        finally:
+            storage.works.set()
+        following.wait(client)
+        wait_until("the lag falls", lambda: archiver.lag() < time.monotonic() - stalled_at)
+    assert restored(following.archive) == live(client)
+    assert len(list_periods(following.archive)) == 1
+
+
+def test_a_stuck_watch_raises_the_lag_and_is_replaced(
+    url: str, client: Client, archive: Archive, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The member answers reads and progress requests, but its watch delivers no events."""
+    stuck, real = threading.Event(), follower.WatchClient.watch_stream
+
+    async def watch_stream(self: follower.WatchClient) -> object:
+        stream = await real(self)
+        receive, is_first = stream.receive, not stuck.is_set()
+
+        async def filtered() -> bytes | None:
+            while (body := await receive()) and is_first and b"hidden" in body:
+                pass
+            return body
+
+        stream.receive = filtered       # type: ignore[method-assign]
+        return stream
+
+    monkeypatch.setattr(follower.WatchClient, "watch_stream", watch_stream)
+    monkeypatch.setattr(follower, "STALL_SECONDS", 3600)
+    with Following(archive, url) as following:
+        last = following.wait(client).last
+        stuck.set()
+        client.put("hidden", "1")
+        written_at, written_ms = time.monotonic(), moment()
+        wait_until("time passes", lambda: time.monotonic() > written_at + 0.4)
+        assert following.archiver.lag() > 0.4
+        (period,) = list_periods(archive)
+        assert period.last == last and period.end_ms < written_ms
+        assert following.archiver._follower
+        following.archiver._follower._stall_seconds = 0
+        following.wait(client)
+    assert any("the watch is stuck" in line for line in following.log)
+    assert restored(archive) == live(client)
+
+
+def test_a_change_of_users_takes_a_snapshot(url: str, client: Client, archive: Archive) -> None:
+    with Following(archive, url) as following:
+        following.wait(client)
+        client.role_add("reader")
+        wait_until("a second snapshot", lambda: len(archive.backups()) == 2)
+    client.role_delete("reader")
+
+
+def test_the_drill_compares_with_the_cluster(
+    url: str, client: Client, archive: Archive, capfd: pytest.CaptureFixture[str],
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    with Following(archive, url) as following:
+        following.wait(client)
+        for number in range(3):
+            client.put(f"key{number}", "right")
+        following.wait(client)
+    client.put("key0", "later")
+    assert kvnode(archive, "verify", "--against", url) == 0
+    assert "its 3 keys equal the cluster's" in capfd.readouterr().out
+    read = type(archive.files).read
+    with monkeypatch.context() as patch:
+        patch.setattr(type(archive.files), "read",
+                      lambda *all: read(*all).replace(b"right", b"wrong") if "changes" in all[1]
+                      else read(*all))
+        assert kvnode(archive, "verify", "--against", url) == 1
+        assert "differs from the cluster" in capfd.readouterr().err
+    client.compact(client.put("key0", "compacted").revision)
+    assert kvnode(archive, "verify", "--against", url) == 1
+    assert "check that the archiver runs" in capfd.readouterr().err
+
+
+@needs_etcd
+@pytest.mark.slow(seconds=30)
+@pytest.mark.parametrize("writes", [1, 3, 5])
+@pytest.mark.parametrize("encrypted", [False, True])
+def test_etcd_is_rewound_under_the_same_cluster_id(
+    tmp_path: Path, writes: int, encrypted: bool
+) -> None:
+    """The rewound cluster is behind the archive's last revision, at it, or past it."""
+    import pyrage
+
+    key = pyrage.x25519.Identity.generate()
+    (tmp_path / "key").write_text(str(key))
+    place = Folder(str(tmp_path / "archive"))
+    writer = Archive(place, Keys([str(key.to_public())] * encrypted))
+    reader = Archive(place, Keys((), [str(tmp_path / "key")]))
+    etcd = Etcd(tmp_path / "etcd")
+    url, states = f"http://{etcd.address}", []
+    for value, count in ("lost", 3), ("kept", writes):
+        with etcd, Client(url, 60) as client:
+            for number in range(count):
+                client.put(f"key{number}", value)
+            with Following(writer, url) as following:
+                wait_until("a snapshot", lambda: len(writer.backups()) == len(states) + 1)
+                following.wait(client)
+                states.append((moment(), live(client)))
+                following.wait(client)
+        shutil.rmtree(tmp_path / "etcd")
+    assert restored(reader) == states[-1][1]
+    assert restored(reader, time_ms=states[0][0]) == states[0][1]
+    assert restored(reader, time_ms=states[1][0]) == states[1][1]
+    if writes == 3 and not encrypted:
+        with pytest.raises(NotArchivedError, match="several histories"):
+            choose(reader, revision=4)
+
+
+@needs_etcd
+def test_etcd_has_times_of_arrival_unless_they_are_late(
+    archive: Archive, tmp_path: Path, capfd: pytest.CaptureFixture[str]
+) -> None:
+    with Etcd(tmp_path / "etcd") as etcd, Client(url := f"http://{etcd.address}", 60) as client:
+        with Following(archive, url) as following:
+            following.wait(client)
+            client.put("key", "seen")
+            seen_ms, expected = following.wait(client).end_ms, live(client)
+        client.put("key", "missed")
+        missed_ms = moment()
+        with Following(archive, url) as following:
+            following.wait(client)
+        assert restored(archive, time_ms=seen_ms) == expected
+        assert restored(archive) == live(client)
+        assert kvnode(archive, "verify", "--against", url) == 0
+    assert listed(archive, capfd)[-2:] in (["period", "late"], ["late", "late"])
+    with pytest.raises(NotArchivedError, match="received them late"):
+        choose(archive, time_ms=missed_ms)

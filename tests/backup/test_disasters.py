@@ -1,0 +1,200 @@
+"""The archiver as a process, while it, its bucket's other users or the cluster are killed."""
+
+from __future__ import annotations
+
+import json
+import random
+import re
+import shlex
+import shutil
+import signal
+import time
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from kvnode import put
+from kvnode.backup.archive import Archive
+from kvnode.backup.periods import NotArchivedError, list_periods, time_text
+from kvnode.backup.storage import Folder, open_storage
+from kvnode.cli.main import run
+from kvnode.client.client import Client
+from tests.deploy.kubernetes import SECONDS_MAX, ApiServer, Namespace
+from tests.support.archives import ArchiverProcess, live, restored, wait_archived
+from tests.support.cluster import Cluster
+from tests.support.etcd import Etcd, find, why_missing
+from tests.support.linear import wait_until
+from tests.support.node import Node
+from tests.support.paths import ROOT
+from tests.support.s3 import s3_bucket
+
+
+@pytest.mark.slow(seconds=20)
+@pytest.mark.parametrize("in_s3", [False, True])
+def test_the_documented_commands_work(
+    tmp_path: Path, in_s3: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    place = "s3://backups/prod" if in_s3 else str(tmp_path / "backups")
+    text = (ROOT / "docs" / "archive.md").read_text().replace("/var/backups/kvnode", place)
+    text = text.replace("/var/lib/kvnode", str(tmp_path / "restored"))
+    follow, listing, restore, _, verify = (
+        shlex.split(line)[1:] for line in re.findall(r"^kvnode .*", text, re.MULTILINE))
+    for name in "ACCESS_KEY_ID", "SECRET_ACCESS_KEY", "REGION":
+        monkeypatch.setenv(f"AWS_{name}", "any")
+    with s3_bucket(monkeypatch), Node(tmp_path / "data") as node, Client(
+            url := f"http://{node.address}") as client:
+        archive = Archive(open_storage(place))
+        with ArchiverProcess(place, url, *follow[1:-2]) as archiver:
+            wait_archived(archive, client)
+            client.put("key", "wanted")
+            at_ms, expected = wait_archived(archive, client).end_ms, live(client)
+            client.delete("key")
+            wait_archived(archive, client)
+            wait_until("the lag is small", lambda: archiver.lag() < 5)
+        assert run(listing) == run([*verify[:-1], url]) == 0
+        assert run([time_text(at_ms) if word.startswith("2027") else word for word in restore]) == 0
+    with Node(tmp_path / "restored") as node, Client(f"http://{node.address}") as client:
+        assert live(client) == expected
+
+
+@pytest.mark.slow(seconds=45)
+def test_two_archivers_are_killed_while_they_prune(tmp_path: Path) -> None:
+    archive, chance = Archive(Folder(str(tmp_path / "archive"))), random.Random(1)
+    with Node(tmp_path / "data") as node, Client(url := f"http://{node.address}", 60) as client:
+        archivers = [ArchiverProcess(archive.storage.place, url, "--every=2s", "--keep=6s")
+                     for _ in range(2)]
+        try:
+            for archiver in archivers:
+                archiver.start()
+            first = wait_archived(archive, client).first
+            for _ in range(12):
+                for number in range(chance.randrange(300)):
+                    client.put(f"key{chance.randrange(50)}", str(number))
+                    time.sleep(0.005)
+                client.delete("key1", prefix=True)
+                (victim := chance.choice(archivers)).kill()
+                victim.begin()
+                for period in list_periods(archive):
+                    oldest = period.first
+                    try:
+                        assert restored(archive, revision=oldest) == live(client, oldest)
+                    except NotArchivedError:    # pruning was faster
+                        assert list_periods(archive)[0].first > oldest
+            wait_until("it has pruned", lambda: any(
+                "files of history" in line for one in archivers for line in list(one.tail)), 90)
+            wait_archived(archive, client)
+        finally:
+            for archiver in archivers:
+                archiver.kill()
+        (period,) = list_periods(archive)
+        assert period.first > first
+        for revision in {*range(period.first, period.last, 97), period.last}:
+            assert restored(archive, revision=revision) == live(client, revision)
+        assert run(["backup", "verify", "--from", archive.storage.place, "--against", url]) == 0
+
+
+@pytest.mark.slow(seconds=40)
+@pytest.mark.parametrize("server", [Node, Etcd])
+def test_a_revision_of_100_000_changes_is_restored_whole(tmp_path: Path, server: Any) -> None:
+    """The deletion arrives in many fragments, and is larger than a file."""
+    if server is Etcd and find("etcd") is None:
+        pytest.skip(why_missing())
+    archive = Archive(Folder(str(tmp_path / "archive")))
+    with (server(tmp_path / "data") as node, Client(url := f"http://{node.address}", 120) as client,
+          ArchiverProcess(archive.storage.place, url)):
+        wait_archived(archive, client)
+        for batch in range(1000):
+            client.txn(then=[put(f"{batch:050}/{key:050}", "v") for key in range(100)])
+        revision = client.delete("", prefix=True).revision
+        period = wait_archived(archive, client)
+    (changes,) = period.read(revision, revision)
+    assert len(changes.events()) == len(restored(archive, revision=revision - 1)) == 100_000
+    assert restored(archive, revision=revision) == []
+
+
+@pytest.mark.slow(seconds=60)
+def test_the_watched_member_freezes_and_the_cluster_is_recovered(tmp_path: Path) -> None:
+    archive, cluster = Archive(Folder(str(tmp_path / "archive"))), Cluster(tmp_path, 3)
+    try:
+        cluster.start()
+        frozen, survivor = cluster.followers()
+        urls = [f"http://{node.address}" for node in (frozen, survivor, cluster.leader())]
+        with ArchiverProcess(archive.storage.place, ",".join(urls)), Client(urls[1], 60) as client:
+            wait_archived(archive, client)
+            frozen.signal_processes(signal.SIGSTOP, "applier")
+            client.put("key", "while the member lags")
+            before = wait_archived(archive, client)
+            expected = live(client)
+            cluster.kill()
+            assert run(["recover", "--yes", str(survivor.data_dir)]) == 0
+            survivor.start()
+            client.put("key", "after the recovery")
+            after = wait_archived(archive, client)
+            assert before.history.startswith("0001-") and after.history.startswith("0002-")
+            assert restored(archive) == live(client)
+            assert restored(archive, time_ms=before.end_ms) == expected
+    finally:
+        cluster.kill()
+
+
+def everything(server: ApiServer) -> dict[str, Any]:
+    """Returns all objects by their UID, without those that an API server keeps rewriting."""
+    kubectl = Namespace(server, "default").kubectl
+    kinds = set(kubectl("api-resources", "--verbs=list", "--output=name").split())
+    kinds -= {"componentstatuses", "leases.coordination.k8s.io", "events", "events.events.k8s.io"}
+    found = kubectl("get", ",".join(sorted(kinds)), "--all-namespaces", "--output=json")
+    return {item["metadata"]["uid"]: item for item in json.loads(found)["items"]}
+
+
+@pytest.mark.deploy
+@pytest.mark.slow(seconds=90)
+def test_kubernetes_gets_a_deleted_namespace_back(tmp_path: Path) -> None:
+    archive = Archive(Folder(str(tmp_path / "archive")))
+    (tmp_path / "members").mkdir()
+    cluster = Cluster(tmp_path / "members", 3)
+    url = f"http://{cluster.nodes[0].address}"
+    server, archiver = ApiServer(tmp_path, url[7:], "127.0.0.1"), ArchiverProcess(
+        archive.storage.place, url)
+
+    def start_api_server() -> None:
+        server.start(SECONDS_MAX)
+        wait_until("the API server is ready", server.is_ready, SECONDS_MAX)
+
+    try:
+        cluster.start()
+        archiver.start()
+        start_api_server()
+        shop = server.new_namespace("shop")
+        shop.kubectl("create", "secret", "generic", "password", "--from-literal=a=b")
+        shop.kubectl("create", "deployment", "web", "--image=nginx")
+        shop.kubectl("create", "service", "clusterip", "web", "--tcp=80")
+        seen = [everything(server)]
+        wait_until("the API server has settled",
+                   lambda: seen.append(everything(server)) or seen[-1] == seen[-2], SECONDS_MAX)
+        time.sleep(2)
+        second_before = time_text((int(time.time()) - 1) * 1000 + 999)
+        # No controller runs, so the test empties and finalizes the namespace as that would.
+        shop.kubectl("delete", "namespace", "shop", "--wait=false")
+        shop.kubectl("delete", "secrets,deployments,services,serviceaccounts", "--all")
+        finalized = shop.get("namespace/shop") | {"spec": {"finalizers": []}}
+        shop.kubectl("replace", "--raw=/api/v1/namespaces/shop/finalize", "--filename=-",
+                     stdin=json.dumps(finalized))
+        assert "shop" in json.dumps(seen[-1]) and '"shop"' not in json.dumps(everything(server))
+        with Client(url, 60) as client:
+            wait_archived(archive, client)
+        for process in archiver, server, cluster:
+            process.kill()
+        members = ",".join(f"{node.data_dir.name}={node.peer_url}" for node in cluster.nodes)
+        for node in cluster.nodes:
+            shutil.rmtree(node.data_dir)
+            assert run(["backup", "restore", "--from", archive.storage.place, "--at", second_before,
+                        f"--data-dir={node.data_dir}", f"--name={node.data_dir.name}",
+                        f"--initial-cluster={members}",
+                        f"--initial-advertise-peer-urls={node.peer_url}"]) == 0
+        cluster.start()
+        start_api_server()
+        assert everything(server) == seen[-1]
+    finally:
+        for process in archiver, server, cluster:
+            process.kill()

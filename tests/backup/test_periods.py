@@ -1,0 +1,201 @@
+"""Periods, restores and pruning, on archives that are written by hand."""
+
+from __future__ import annotations
+
+import io
+from collections.abc import Callable
+from pathlib import Path
+
+import pytest
+
+from kvnode._core.codec.changes import ChangeBuffer
+from kvnode.backup.archive import Archive, Backup
+from kvnode.backup.changes import ChangeFile, last_file, list_histories, write_changes
+from kvnode.backup.choosing import choose
+from kvnode.backup.drill import verify_period
+from kvnode.backup.periods import NotArchivedError, list_periods
+from kvnode.backup.pruning import prune
+from kvnode.backup.storage import Folder
+from kvnode.base.errors import CorruptionError, DecodeError, StoreReplacedError
+from kvnode.client.results import WatchResult
+from kvnode.proto import kv_pb2, rpc_pb2
+
+HISTORY = "0001-c"
+
+
+def response(*revisions: int, value: bytes = b"v", stamped: bool = True) -> bytes:
+    """Returns a WatchResponse with an event for each item. Revision N was written in second N."""
+    return rpc_pb2.WatchResponse(events=[kv_pb2.Event(kv=kv_pb2.KeyValue(
+        key=b"k", value=value, mod_revision=one, lease=one,
+        stamp=kv_pb2.Stamp(time_ms=one * 1000) if stamped else None)) for one in revisions],
+    ).SerializeToString()
+
+
+def add_file(
+    archive: Archive, first: int, last: int, history: str = HISTORY, value: bytes = b"v"
+) -> ChangeFile:
+    file = ChangeFile(history, f"2027-01-05T{first // 10:02}", first, last, first * 1000,
+                      last * 1000, 0)
+    return write_changes(archive, file, response(*range(first, last + 1), value=value), {})
+
+
+def add_snapshot(archive: Archive, revision: int, history: str = HISTORY, taken: int = 0) -> Backup:
+    return archive.add(io.BytesIO(b"x"), Backup(
+        taken or revision, history[-1:] or "c", revision, 1, 0, 1, "3.7.0", history=history))
+
+
+def revisions(archive: Archive, **wanted: int) -> list[int]:
+    """Returns the snapshot's revision, and those of the changes that a restore would import."""
+    point = choose(archive, **wanted)       # type: ignore[arg-type]
+    archive.verify(point.snapshot)
+    return [point.snapshot.revision,
+            *(event.kv.mod_revision for one in point.changes() for event in one.events())]
+
+
+def check_every_listed_time(archive: Archive) -> None:
+    for period in list_periods(archive):
+        for time_ms in {*range(period.start_ms, period.end_ms, 4500), period.end_ms}:
+            found = revisions(archive, time_ms=time_ms)
+            assert found == list(range(found[0], time_ms // 1000 + 1))
+
+
+@pytest.fixture
+def archive(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Archive:
+    monkeypatch.setattr("os.fsync", lambda fd: None)
+    return Archive(Folder(str(tmp_path)))
+
+
+def test_only_whole_revisions_are_taken() -> None:
+    events = ChangeBuffer(5, keep_first=False)
+    events.add(response(5, 6, 7, 7), True, 0)
+    data, *rest = events.take()
+    assert (WatchResult.decode(data), rest) == (WatchResult.decode(response(6)), [6000, 6000, {6}])
+    events.add(response(7), True, 0)
+    events.pass_first()
+    assert (events.last, events.size) == (6, 0)
+    events.add(response(7), False, 0)
+    assert events.take() == (response(7, 7, 7, 7), 7000, 7000, {7}) and events.last == 7
+    with pytest.raises(StoreReplacedError, match="revision 9 follows 7"):
+        events.add(response(9), False, 0)
+    with pytest.raises(DecodeError):
+        events.add(response(8)[:-1], False, 0)
+
+
+def test_times_of_arrival_never_go_back() -> None:
+    events = ChangeBuffer(5, keep_first=True)
+    events.add(response(5, stamped=False), False, 900)
+    events.add(response(6, stamped=False), False, 800)
+    stored = rpc_pb2.WatchResponse.FromString(events.take()[0]).events
+    assert [event.kv.stamp.time_ms for event in stored] == [900, 900]
+
+
+def test_the_public_fingerprint_says_nothing_about_a_value() -> None:
+    one, other = ChangeBuffer(5, True), ChangeBuffer(5, True)
+    one.add(response(5, value=b"yes"), False, 0)
+    other.add(response(5, value=b"no"), False, 0)
+    assert one.opening and other.opening
+    assert one.opening[0] != other.opening[0] and one.opening[1] == other.opening[1]
+
+
+def test_files_overlap_and_the_snapshot_is_newer_than_the_first_ones(archive: Archive) -> None:
+    for span in (1, 3), (4, 9), (10, 16), (2, 7), (8, 12), (13, 13), (14, 25), (17, 18):
+        add_file(archive, *span)
+    add_snapshot(archive, 8)
+    (period,) = list_periods(archive)
+    assert (period.first, period.last, period.end_ms) == (8, 25, 25_000)
+    for revision in range(8, 26):
+        assert revisions(archive, revision=revision) == list(range(8, revision + 1))
+    check_every_listed_time(archive)
+    for time_ms, why in (7999, "it begins at"), (25_001, "it ends at"):
+        with pytest.raises(NotArchivedError, match=why):
+            choose(archive, time_ms=time_ms)
+
+
+def test_files_of_two_clusters_are_not_mixed(archive: Archive) -> None:
+    add_snapshot(archive, 1)
+    add_file(archive, 1, 5)
+    add_file(archive, 3, 8, value=b"other")
+    with pytest.raises(CorruptionError, match="disagree about revision 5"):
+        revisions(archive)
+
+
+def test_a_missing_or_damaged_file_is_never_skipped(archive: Archive, tmp_path: Path) -> None:
+    add_snapshot(archive, 1)
+    files = [add_file(archive, first, first + 2) for first in (1, 4, 7)]
+    path, (period,) = tmp_path / files[1].name, list_periods(archive)
+    path.write_bytes(path.read_bytes()[:-1])
+    with pytest.raises(CorruptionError, match="checksum"):
+        verify_period(period)
+    path.unlink()
+    with pytest.raises(NotArchivedError, match="revision 4 has just been removed"):
+        verify_period(period)
+    for check in (lambda: choose(archive)), (lambda: verify_period(list_periods(archive)[0])):
+        with pytest.raises(CorruptionError, match="revisions 4 to 6 of history 0001-c are missing"):
+            check()
+    with pytest.raises(NotArchivedError):
+        choose(archive, revision=8)
+    assert revisions(archive, revision=3) == [1, 2, 3]
+
+
+def test_two_clusters_at_once_need_a_name(archive: Archive) -> None:
+    for history in HISTORY, "0002-d":
+        add_snapshot(archive, 1, history)
+        add_file(archive, 1, 1, history)
+        add_file(archive, 2, 5, history)
+    for wanted in {}, {"revision": 3}, {"time_ms": 3000}:
+        with pytest.raises(NotArchivedError, match="several"):
+            revisions(archive, **wanted)
+    assert choose(archive, "0002-d", time_ms=3000).snapshot.cluster == "d"
+
+
+class Interleaved(Folder):
+    """Calls `between` before each change."""
+
+    def __init__(self, path: str, between: Callable[[], object]) -> None:
+        super().__init__(path)
+        self.between = between
+
+    def write(self, name: str, data: bytes) -> None:
+        self.between()
+        super().write(name, data)
+
+    def remove(self, names: object) -> None:
+        for name in list(names):    # type: ignore[call-overload]
+            self.between()
+            super().remove([name])
+
+
+def test_every_listed_time_restores_during_and_after_pruning(archive: Archive) -> None:
+    current = "0002-c"
+    plain = add_snapshot(archive, 1, "")
+    for history, firsts, snapshots in (HISTORY, (1, 5), (2,)), (current, range(11, 50, 6),
+                                                                (12, 20, 28, 45)):
+        for first in firsts:
+            add_file(archive, first, first + (3 if history == HISTORY else 5), history)
+        for revision in snapshots:
+            add_snapshot(archive, revision, history)
+    pruner = Archive(Interleaved(archive.storage.place, lambda: check_every_listed_time(archive)))
+    begun = choose(archive, revision=19)
+    assert list(prune(pruner, current, 20_000, 52_000)) == []
+    (period,) = list_periods(archive)
+    assert (period.first, period.last) == (28, 52) and period.start_ms <= 32_000
+    assert [one.last for one in begun.changes()] == [16, 19]        # a restore that had begun
+    assert len(list(prune(pruner, current, 10_000, 62_000))) == 5
+    assert [one.revision for one in archive.backups()] == [plain.revision, 28, 45]
+    with pytest.raises(NotArchivedError, match="has just been removed"):
+        list(begun.changes())
+    for now_ms in 10**6, 10**7:     # the current history always stays
+        list(prune(pruner, current, 10_000, now_ms))
+    assert list_histories(archive.storage) == [current]
+    assert revisions(archive) == list(range(45, 53))
+    assert archive.keep(1, add_snapshot(archive, 60, "")) == [plain]
+
+
+def test_the_snapshots_of_an_idle_cluster_are_pruned(archive: Archive) -> None:
+    tail = add_file(archive, 1, 1)
+    for taken in 10, 20, 30:
+        add_snapshot(archive, 1, taken=taken)
+    for now_ms in 30_000, 35_000:
+        list(prune(archive, HISTORY, 5000, now_ms))
+    assert [one.taken for one in archive.backups()] == [20, 30]
+    assert last_file(archive.storage, HISTORY) == tail
