@@ -32,6 +32,11 @@ OURS: tuple[Any, ...] = (
 )  # fmt: skip
 Field = descriptor_pb2.FieldDescriptorProto
 Facts = dict[str, Any]
+ADDED_FIELDS = {
+    "mvccpb.KeyValue": {1000}, "etcdserverpb.RangeRequest": {1000, 1001},
+    "etcdserverpb.RangeResponse": {1000}, "etcdserverpb.WatchCreateRequest": {1000},
+}
+"""kvnode's own fields. etcd and its clients skip them."""
 
 
 def messages(scope: str, many: Any) -> Iterator[tuple[str, descriptor_pb2.DescriptorProto]]:
@@ -84,6 +89,14 @@ def our_facts() -> Facts:
     return facts(files)
 
 
+def without_additions(ours: Facts, theirs: Facts) -> Facts:
+    for name in ours.keys() & ADDED_FIELDS.keys():
+        for number in ADDED_FIELDS[name]:
+            assert number not in theirs[name]
+            del ours[name][number]
+    return ours
+
+
 @pytest.fixture(scope="module")
 def theirs() -> Facts:
     program = find("schema")
@@ -94,14 +107,14 @@ def theirs() -> Facts:
 
 
 def test_schema_has_every_etcd_definition_unchanged(theirs: Facts) -> None:
-    ours = our_facts()
+    ours = without_additions(our_facts(), theirs)
     assert set(theirs) - set(ours) == set()
     assert {name: (ours[name], theirs[name]) for name in set(ours) & set(theirs)
             if ours[name] != theirs[name]} == {}  # fmt: skip
 
 
 def test_schema_has_no_extra_definitions(theirs: Facts) -> None:
-    assert set(our_facts()) - set(theirs) == set()
+    assert set(our_facts()) - set(theirs) == {"mvccpb.Stamp", "mvccpb.Stamp.Kind"}
 
 
 def test_the_comparison_sees_each_kind_of_difference(theirs: Facts) -> None:
@@ -111,7 +124,7 @@ def test_the_comparison_sees_each_kind_of_difference(theirs: Facts) -> None:
     put.field[0].number = 77
     file.service[0].method[0].server_streaming = True
     file.enum_type[0].value[1].name = "NO_SPACE"
-    broken = facts([file])
+    broken = without_additions(facts([file]), theirs)
     assert {name for name in broken if broken[name] != theirs[name]} == {
         "etcdserverpb.PutRequest", "etcdserverpb.KV/Range", "etcdserverpb.AlarmType",
     }  # fmt: skip
