@@ -27,7 +27,7 @@ CHANGES = range(Kind.AUTH_ENABLE, Kind.ROLE_REVOKE_PERMISSION + 1)
 
 
 def propose(kind: int, node: Node, request: Message, reply: Reply) -> None:
-    node.propose(kind, request.SerializeToString(), reply.settle, reply.user)
+    node.propose(kind, request.SerializeToString(), reply.settle, reply.user, reply.author)
 
 
 def propose_hashed(kind: int, node: Node, request: Any, reply: Reply) -> None:

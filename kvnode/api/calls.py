@@ -55,16 +55,14 @@ class Reply:
 
     def __init__(self, call: PythonCall) -> None:
         self.call = call
+        self.author = call.author
+        """The client's certificate name or address (base/authors)."""
         self.on_disconnect: Callable[[], object] = lambda: None
         call.on_gone = self._disconnected
 
     def peer(self) -> Peer:
         """Return the address of the client's connection."""
         return self.call.peer
-
-    def author(self) -> bytes:
-        """Return the client's certificate name or address (base/authors), while it is connected."""
-        return self.call.author
 
     def _disconnected(self) -> None:
         self.open = False

@@ -12,6 +12,7 @@ from typing import Any
 from kvnode.api.calls import Reply
 from kvnode.api.errors import refusal
 from kvnode.api.node import Node
+from kvnode.base.authors import UNKNOWN, USER
 from kvnode.base.codes import Code
 from kvnode.base.errors import ConfigError
 from kvnode.base.ports import SCHEMES, parse_url
@@ -48,6 +49,12 @@ def check_urls(urls: Sequence[str]) -> tuple[str, ...]:
     return tuple(sorted(urls))
 
 
+def author(node: Node, reply: Reply) -> bytes:
+    """Return the author of a change: the user, or else the author of the connection."""
+    name = node.users.name_of(reply.user) if reply.user and node.users.state()[0] else ""
+    return USER + name.encode() if name else reply.author or UNKNOWN
+
+
 def member_list(
     node: Node, request: rpcpb.MemberListRequest, reply: Reply, native: bool = False
 ) -> None:
@@ -74,13 +81,13 @@ def member_add(node: Node, request: rpcpb.MemberAddRequest, reply: Reply) -> Non
         fields["members"] = sorted([*others, added], key=lambda one: one["ID"])
         return rpcpb.MemberAddResponse(member=added, **fields)
 
-    node.change_member(MemberOp.ADD, row.id, row, reply.then(respond))
+    node.change_member(MemberOp.ADD, row.id, row, reply.then(respond), author(node, reply))
 
 
 def member_remove(node: Node, request: rpcpb.MemberRemoveRequest, reply: Reply) -> None:
     """Remove a member. It exits when it learns of its removal."""
     done = reply.then(lambda _: rpcpb.MemberRemoveResponse(**listing(node)))
-    node.change_member(MemberOp.REMOVE, request.ID, None, done)
+    node.change_member(MemberOp.REMOVE, request.ID, None, done, author(node, reply))
 
 
 def member_update(node: Node, request: rpcpb.MemberUpdateRequest, reply: Reply) -> None:
@@ -89,10 +96,10 @@ def member_update(node: Node, request: rpcpb.MemberUpdateRequest, reply: Reply) 
     if not row.id:
         raise refusal(Code.MEMBER_NOT_FOUND)
     done = reply.then(lambda _: rpcpb.MemberUpdateResponse(**listing(node)))
-    node.change_member(MemberOp.UPDATE, row.id, row, done)
+    node.change_member(MemberOp.UPDATE, row.id, row, done, author(node, reply))
 
 
 def member_promote(node: Node, request: rpcpb.MemberPromoteRequest, reply: Reply) -> None:
     """Turn a learner that has caught up into a voter."""
     done = reply.then(lambda _: rpcpb.MemberPromoteResponse(**listing(node)))
-    node.change_member(MemberOp.PROMOTE, request.ID, None, done)
+    node.change_member(MemberOp.PROMOTE, request.ID, None, done, author(node, reply))

@@ -84,7 +84,6 @@ class Contender:
     def __init__(self, caller: Caller, reply: Reply) -> None:
         self.caller = caller
         self.reply = reply
-        self.author = reply.author()    # the key is withdrawn after the client has gone
 
     async def lock(self, request: lockpb.LockRequest) -> lockpb.LockResponse:
         """Return once the lock is held."""
@@ -150,7 +149,7 @@ class Contender:
         rpc = RPCS[f"/etcdserverpb.{method}"]
         request = rpc.request(**fields).SerializeToString()
         response = await invoke(
-            self.caller, rpc.path, request, user=self.reply.user, author=self.author)
+            self.caller, rpc.path, request, user=self.reply.user, author=self.reply.author)
         return rpc.response.FromString(response)
 
     async def _if_created(

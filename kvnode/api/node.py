@@ -140,17 +140,19 @@ class Node(Protocol):
     def members(self) -> Sequence[Member]:
         """Return all members, according to this member's database."""
 
-    def change_member(self, op: MemberOp, member: int, row: Member | None, done: Changed) -> None:
+    def change_member(
+        self, op: MemberOp, member: int, row: Member | None, done: Changed, author: bytes = b""
+    ) -> None:
         """Send a change to the leader and call `done` once this member has applied it. The node
-        chooses the id of a new member."""
+        chooses the id of a new member. Every member logs `author` (base/authors)."""
 
     def header(self) -> rpcpb.ResponseHeader:
         """Return a response header for the current state."""
 
     def facts(self) -> Facts: ...
 
-    def propose(self, kind: int, body: bytes, done: Done, user: int) -> None:
-        """Execute a user's encoded request through the log."""
+    def propose(self, kind: int, body: bytes, done: Done, user: int, author: bytes = b"") -> None:
+        """Execute a user's encoded request through the log. `author` is that of its connection."""
 
     def read(self, body: bytes, done: Done) -> None:
         """Execute an encoded RangeRequest with the node's own rights."""

@@ -17,7 +17,6 @@ from kvnode.api.grpc_health import Health
 from kvnode.api.http.site import Caller
 from kvnode.api.node import Done, Node
 from kvnode.api.service import RPCS
-from kvnode.base.authors import author_of
 from kvnode.base.codes import REQUESTS, Code, Kind
 from kvnode.base.sources import Peer
 
@@ -83,16 +82,14 @@ def attach(router: PythonStreams, node: Node, caller: Caller) -> Health:
 class NativeReply(Reply):
     """The response side of a native request, which is always unary."""
 
-    def __init__(self, done: Done, user: int, peer: Callable[[], Peer]) -> None:
+    def __init__(self, done: Done, user: int, peer: Callable[[], Peer], author: bytes) -> None:
         self.done = done
+        self.author = author
         self.user = user
         self._peer = peer
 
     def peer(self) -> Peer:
         return self._peer()
-
-    def author(self) -> bytes:
-        return author_of(self._peer())
 
     def end(self, response: bytes, code: int = Code.OK) -> None:
         if self.open:
@@ -107,8 +104,9 @@ class NativeReply(Reply):
 
 
 def serve_native(
-    node: Node, kind: int, body: bytes, done: Done, user: int, peer: Callable[[], Peer]
+    node: Node, kind: int, body: bytes, done: Done, user: int, peer: Callable[[], Peer],
+    author: bytes = b"",
 ) -> None:
     """Handle a request of a kind in NATIVE_HANDLERS. `done` is called once, whatever the body."""
     handler = partial(NATIVE_HANDLERS[kind], node)
-    NativeReply(done, user, peer).handle(REQUESTS[kind].rpc, handler, body)
+    NativeReply(done, user, peer, author).handle(REQUESTS[kind].rpc, handler, body)

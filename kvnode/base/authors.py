@@ -9,7 +9,7 @@ from __future__ import annotations
 from kvnode.base.limits import NAME_BYTES_MAX
 from kvnode.base.sources import Peer, host_of
 
-CERTIFICATE, ADDRESS, EXPIRY = b"\2", b"\3", b"\4"
+UNKNOWN, USER, CERTIFICATE, ADDRESS, EXPIRY = b"\0", b"\1", b"\2", b"\3", b"\4"
 
 
 def author_of(peer: Peer, common_name: str = "") -> bytes:
@@ -21,8 +21,3 @@ def author_of(peer: Peer, common_name: str = "") -> bytes:
         name = common_name.encode(errors="replace")[:NAME_BYTES_MAX]
         return CERTIFICATE + name.decode(errors="ignore").encode()      # ends with a whole letter
     return b"" if peer is None else ADDRESS + (host_of(peer) or "unix socket").encode()
-
-
-def author_name(author: bytes) -> str:
-    """Returns the certificate's name or the address."""
-    return author[1:].decode()

@@ -20,6 +20,14 @@ def host_of(address: Peer) -> str:
     return str(found.ipv4_mapped or found)
 
 
+def address_of(address: Peer) -> str:
+    """Returns the IP address and the port of a connection, or "" if it has none."""
+    if not isinstance(address, tuple):
+        return ""
+    host = host_of(address)
+    return f"[{host}]:{address[1]}" if ":" in host else f"{host}:{address[1]}"
+
+
 def source_of(host: str) -> str:
     """Returns `host`, or its /64 network for IPv6, where one machine can use all of that."""
     return str(IPv6Network((host, 64), strict=False)) if ":" in host else host

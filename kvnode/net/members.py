@@ -9,6 +9,7 @@ supervisor start without the protobuf library:
     3  the newest format that all members can read (base/versions)
     4  the target version of a downgrade
     5  the time of the last backup
+    6  only in requests and changes: who asked for it (base/authors); absent if a node did
 
 Invariants:
   1. Equal tables have equal bytes: members and URLs are sorted, and empty fields are left out.
@@ -26,9 +27,10 @@ from typing import Any, NamedTuple
 
 from kvnode._core.codec.messages import decode_fields
 from kvnode.base.errors import DecodeError
+from kvnode.base.limits import NAME_BYTES_MAX
 from kvnode.base.protobuf_wire import encode_fields
 
-_MEMBERS, _REMOVED, _FORMAT, _DOWNGRADE, _BACKUP = 1, 2, 3, 4, 5
+_MEMBERS, _REMOVED, _FORMAT, _DOWNGRADE, _BACKUP, _AUTHOR = 1, 2, 3, 4, 5, 6
 _MEMBER_FIELDS = (1, 2, 3, 4, 5, 1000, 1001, 1002, 1003, 1004)      # in the order of `Member`
 
 
@@ -104,6 +106,17 @@ def decode_table(data: bytes) -> Table:
 def decode_members(data: bytes) -> list[Member]:
     """Returns only the members of a table. Errors: DecodeError."""
     return decode_table(data).members
+
+
+def encode_author(author: bytes) -> bytes:
+    """Returns the field for an author, to be appended to a table."""
+    return encode_fields([(_AUTHOR, author)] if author else [])
+
+
+def decode_author(data: bytes) -> bytes:
+    """Returns a table's author, or b"". Errors: DecodeError."""
+    found = dict(decode_fields(data)).get(_AUTHOR)
+    return found[: 1 + NAME_BYTES_MAX] if isinstance(found, bytes) else b""
 
 
 def _encode_member(member: Member) -> bytes:

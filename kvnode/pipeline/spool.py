@@ -69,7 +69,7 @@ def merge_runs(runs: list[Iterator[list[T]]]) -> Iterator[list[T]]:
     """
     pages = [next(run, []) for run in runs]
     while any(pages):
-        last_key = min(page[-1].key for page in pages if page)
+        last_key = min(key_of(page[-1]) for page in pages if page)
         batch: list[T] = []
         for number, page in enumerate(pages):
             cut = bisect_right(page, last_key, key=key_of)

@@ -131,7 +131,9 @@ class TextFormatter(logging.Formatter):
     """Formats a record for a terminal."""
 
     def formatMessage(self, record: logging.LogRecord) -> str:
-        fields = "".join(f" {k}={v}" for k, v in getattr(record, "fields", {}).items())
+        # Quotes keep a client's key or name from looking like further fields.
+        fields = "".join(f" {k}={json.dumps(v) if isinstance(v, str) and '=' in v else v}"
+                         for k, v in getattr(record, "fields", {}).items())
         clock = self.formatTime(record, "%H:%M:%S")
         return f"{clock} {record.levelname.lower():7} {record.message}{fields}"
 

@@ -73,7 +73,7 @@ class FakeNode:
     def members(self):
         return self.table
 
-    def change_member(self, op, member, row, done) -> None:
+    def change_member(self, op, member, row, done, author=b"") -> None:
         self.changes.append((op, member, row))
         done(*self.change_outcome)
 
@@ -85,7 +85,7 @@ class FakeNode:
     def facts(self) -> Facts:
         return self.seen
 
-    def propose(self, kind: int, body: bytes, done: Done, user: int) -> None:
+    def propose(self, kind: int, body: bytes, done: Done, user: int, author: bytes = b"") -> None:
         self.proposed.append((kind, body))
         done(*self.outcome)
 

@@ -18,6 +18,7 @@ cdef struct RequestHandle:
     uint32_t size          # of the request, in bytes
     uint32_t expected      # the estimated size of the response; set by start_write
     uint32_t user          # as recorded in the log; 0 is anonymous
+    uint64_t arrived_us    # monotonic; 0 if it is never logged as slow
 
 # A write's place in its client's session. Sequence 0 means that it has no session.
 cdef struct Origin:
@@ -47,6 +48,10 @@ cdef cppclass Account:
     bint starved                 # one of its streams was limited because of its other streams
     linked_list[Waiting] waiting
     vector[uint8_t] author       # of its writes (base/authors)
+    vector[uint8_t] address      # of its connection, for the log
+
+# Returns (user, author, address), which name a request's client in the log.
+cdef tuple client_of(Account *a, uint32_t user)
 
 
 cdef class MemoryAccounts:

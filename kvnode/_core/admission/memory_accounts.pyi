@@ -1,6 +1,8 @@
 from collections.abc import Callable
 from typing import Final
 
+from kvnode.base.sources import Peer
+
 class MemoryAccounts:
     one_max: Final[int]
     all_max: Final[int]
@@ -33,3 +35,4 @@ class Holder:
     def must_wait(self, resume: Callable[[], object]) -> bool: ...
     def message_done(self) -> int: ...
     def close(self) -> int: ...
+    def set_peer(self, peer: Peer) -> None: ...

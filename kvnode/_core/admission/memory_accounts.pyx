@@ -30,6 +30,7 @@ from kvnode._core.shared.meters cimport meter_now_ns
 
 from kvnode._core.shared.connection_errors import log
 from kvnode.base.limits import CLIENT_BYTES_DEFAULT, CLIENTS_BYTES_DEFAULT, PENDING_BYTES_MAX
+from kvnode.base.sources import address_of
 
 cdef enum:
     SHARED_PART = 8              # shared bytes exist only once, so they count at an eighth
@@ -43,6 +44,10 @@ cdef enum:
     ADMIT_MAX = 16               # paused connections that a tick resumes after congestion
 
 cdef Waiting EMPTY
+
+
+cdef tuple client_of(Account *a, uint32_t user):
+    return user, a.author.data()[:a.author.size()], a.address.data()[:a.address.size()]
 
 
 cdef class MemoryAccounts:
@@ -238,6 +243,13 @@ cdef class Holder:
         cdef const uint8_t *p = author
         if self.account != NULL:
             self.account.author.assign(p, p + len(author))
+
+    def set_peer(self, peer) -> None:
+        """Records the client's address, for the log."""
+        cdef bytes address = address_of(peer).encode()
+        cdef const uint8_t *p = address
+        if self.account != NULL:
+            self.account.address.assign(p, p + len(address))
 
     cpdef void add(self, int64_t n) noexcept:
         """Charges n more bytes, or refunds them if n is negative."""

@@ -132,6 +132,7 @@ cdef class KvMethods(Methods):
                 self.proposer.queue.add_read(
                     &ref, READ_STREAM | (READ_SERIALIZABLE if req.serializable else 0), p, n)
         else:
+            ref.arrived_us = self.calls.take_start(call)
             code = self.proposer.take(&ref, method, NULL, p, n)
         if self.proposer.held_bytes() > <uint64_t> self.proposer.accounts.pending_max:
             self.proposer.accounts.overloaded = True     # stop reading now, not after this turn

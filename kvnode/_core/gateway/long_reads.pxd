@@ -28,6 +28,8 @@ cdef cppclass LongRead:
     int64_t count
     int64_t keys_max       # of the current message
     uint64_t left          # unsent bytes of the current message
+    uint64_t sent          # bytes of all chunks so far
+    uint64_t queued_ns
     uint64_t started_ns
     int64_t charged        # bytes of `out` charged to the client's account
     int64_t held           # bytes of the request charged to it
@@ -41,6 +43,7 @@ cdef class LongReads:
         int64_t stream_bytes
         uint64_t message_bytes_max
         uint64_t whole_bytes_max
+        uint64_t queued_ns     # when the reads that are being handed over were queued
 
     cdef size_t sort_space(self) noexcept nogil
     # Takes over a Range, and its state, after its first slice. `done` is the output of that slice,
@@ -51,7 +54,7 @@ cdef class LongReads:
     cdef int start_stream(self, const RequestHandle *ref, const uint8_t *body, size_t body_n,
                           const RespHeader *head, RangeReader reader) except -1
     cdef int start_txn(self, const RequestHandle *ref, const uint8_t *body, size_t body_n,
-                       const RespHeader *head, RangeReader reader, uint64_t since_ns) except -1
+                       const RespHeader *head, RangeReader reader) except -1
     # Ends a read at its client's request.
     cdef int cancel(self, uint32_t writer, uint32_t conn, uint32_t generation,
                     uint32_t id) except -1
@@ -68,6 +71,7 @@ cdef class LongReads:
     cdef bint refuse_large(self, LongRead *r, uint64_t size) except -1
     cdef bint start_message(self, Calls calls, LongRead *r) except -1
     cdef int end(self, LongRead *r, int code) except -1
+    cdef int note(self, LongRead *r, int code, uint64_t now_ns) except -1
     cdef int drop(self, LongRead *r) except -1
 
 cdef int read_slice(RangeReader reader, RangeState *state, kv_buf *out) noexcept nogil

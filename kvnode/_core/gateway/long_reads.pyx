@@ -112,6 +112,7 @@ cdef int send_chunk(Calls calls, LongRead *r, int rc) except -100:
     if r.out.n > r.left or (rc == REC_OK and r.out.n != r.left):
         return REC_CORRUPT
     r.left -= r.out.n
+    r.sent += r.out.n
     calls.add_long(call_of(&r.ref), r.out.p, r.out.n)
     kv_buf_clear(&r.out)
     return rc
@@ -176,6 +177,7 @@ cdef class LongReads:
         r.body.assign(body, body + n)
         r.ref = ref[0]
         r.head = head[0]
+        r.queued_ns = self.queued_ns
         r.started_ns = meter_now_ns()
         self.writers.accounts.count_long(ref, 1)
         return r
@@ -217,10 +219,9 @@ cdef class LongReads:
         return 0
 
     cdef int start_txn(self, const RequestHandle *ref, const uint8_t *body, size_t body_n,
-                       const RespHeader *head, RangeReader reader, uint64_t since_ns) except -1:
+                       const RespHeader *head, RangeReader reader) except -1:
         cdef LongRead *r = self.new_read(ref, body, body_n, head)
         r.is_txn = True
-        r.started_ns = since_ns
         r.mode = LONG_WHOLE if self.writers.of(ref).calls is None else LONG_CHUNKED
         cdef int rc = read_txn_init(&r.txn, reader, kv_slice(r.body.data(), body_n), head)
         if rc != REC_OK:
@@ -246,6 +247,7 @@ cdef class LongReads:
             self.reads.pop_front()
             writer = self.writers.of(&r.ref)
             if not writer.alive(&r.ref):
+                self.note(r, CODE_CANCELLED, meter_now_ns())
                 self.drop(r)
                 continue
             if slices < TURN_SLICES and self.may_continue(writer, r):
@@ -367,6 +369,7 @@ cdef class LongReads:
                 b"than max (%d vs. %d)" % (size, self.message_bytes_max))
         else:
             return False
+        self.note(r, CODE_REQUEST_TOO_LARGE, meter_now_ns())
         self.drop(r)
         return True
 
@@ -415,6 +418,8 @@ cdef class LongReads:
 
     cdef int end(self, LongRead *r, int code) except -1:
         cdef ResponseWriter writer = self.writers.of(&r.ref)
+        cdef uint64_t now = meter_now_ns()
+        self.note(r, code, now)
         if r.mode != LONG_WHOLE:
             writer.calls.finish_code(call_of(&r.ref), code)
         elif code == CODE_OK:
@@ -422,10 +427,19 @@ cdef class LongReads:
         else:
             writer.refuse(&r.ref, code)
         if r.is_txn:
-            meter_response(KIND_TXN, code != CODE_OK, meter_now_ns() - r.started_ns, 1)
+            meter_response(KIND_TXN, code != CODE_OK, now - r.queued_ns, 1)
         elif r.mode != LONG_WHOLE:
-            meter_long_range(code, meter_now_ns() - r.started_ns)
+            meter_long_range(code, now - r.started_ns)
         return self.drop(r)
+
+    cdef int note(self, LongRead *r, int code, uint64_t now_ns) except -1:
+        """Reports a read that has ended, if it was slow."""
+        if self.writers.slow.wants(&r.ref, now_ns):
+            self.writers.slow.note(
+                &r.ref, KIND_TXN if r.is_txn else KIND_RANGE,
+                kv_slice(r.body.data(), r.body.size()), code, r.sent + r.out.n, r.queued_ns,
+                r.started_ns)
+        return 0
 
     cdef int drop(self, LongRead *r) except -1:
         kv_buf_clear(&r.out)

@@ -4,6 +4,7 @@ from typing import Any, Final
 from kvnode._core.admission.admission import Login
 from kvnode._core.gateway.native_sockets import NativeSockets
 from kvnode._core.gateway.responses import ResponseWriter
+from kvnode.base.sources import Peer
 
 class NativeConnections(ResponseWriter):
     sends: Final[int]
@@ -15,7 +16,7 @@ class NativeConnections(ResponseWriter):
     ) -> None: ...
     def accept_hello(
         self, number: int, generation: int, session: int, user: int, login: Login | None,
-        credit: int, body: bytes, author: bytes = b"",
+        credit: int, body: bytes, peer: Peer = None,
     ) -> None: ...
     def reject(self, number: int, generation: int, code: int, text: bytes) -> None: ...
     def is_open(self, number: int, generation: int) -> bool: ...

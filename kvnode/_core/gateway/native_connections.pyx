@@ -39,6 +39,7 @@ from kvnode._core.net.zmq_functions cimport ZMQ_DONTWAIT_, ZMQ_SNDMORE_, ZMQ_SRC
 from kvnode._core.shared.codes cimport CODE_APPLIED, CODE_OK, CODE_TIMEOUT
 
 from kvnode._core.shared import metrics
+from kvnode.base.authors import author_of
 
 cdef extern from *:
     """
@@ -324,7 +325,7 @@ cdef class NativeConnections(ResponseWriter):
     # --- connections ----------------------------------------------------------------------------
 
     def accept_hello(self, uint32_t number, uint32_t generation, uint64_t session, uint32_t user,
-                     login, uint64_t credit, bytes body not None, bytes author=b"") -> None:
+                     login, uint64_t credit, bytes body not None, peer=None) -> None:
         """Accepts a HELLO and sends HELLO_OK with `body`. `credit` limits the connection's
         unanswered requests, in bytes. It acts as `user` until `login`, if it has one, expires."""
         cdef Conn *c = self.find(number, generation)
@@ -333,7 +334,8 @@ cdef class NativeConnections(ResponseWriter):
             c.session = session
             c.user = user
             self.login_of[number] = login
-            self.holder_of[number].author = author
+            self.holder_of[number].author = author_of(peer)
+            self.holder_of[number].set_peer(peer)
             c.credit = credit
             self.send_plain(c, OP_HELLO_OK, body)
 

@@ -11,6 +11,7 @@ docs/protocol.md specifies the messages.
 from libc.errno cimport EINTR
 from libc.stdint cimport INT64_MAX, int64_t, uint8_t, uint32_t, uint64_t
 
+from kvnode._core.admission.memory_accounts cimport client_of
 from kvnode._core.bytes.buf cimport kv_buf, kv_buf_free, kv_buf_init, kv_load_u32, kv_put_bytes
 from kvnode._core.codec.native cimport (
     HEADER_BYTES, ITEM_BYTES, OP_CANCEL, OP_GOODBYE, OP_HELLO, OP_PING, OP_PONG, OP_REQUESTS,
@@ -256,6 +257,7 @@ cdef class NativeRequests:
     cdef int on_item(self, Conn *c, const Item *item, Origin origin, const uint8_t *p) except -1:
         cdef RequestHandle ref = self.conns.handle(
             c.number, c.generation, item.id, item.size + ITEM_BYTES, c.account.number, c.user)
+        ref.arrived_us = self.conns.now_us
         # native_admin makes stricter checks for administration.
         cdef int code = self.proposer.admission.admit(
             c.user, NEED_KEYS if item.kind < KIND_STATUS else NEED_WATCH)
@@ -278,6 +280,6 @@ cdef class NativeRequests:
             self.conns.disconnect(c)
             return 0
         self.conns.holder_of[c.number].add(event_cost(ref.size))
-        self.conns.events.append(
-            ("request", c.number, c.generation, ref.id, ref.size, item.kind, p[:item.size], c.user))
+        self.conns.events.append(("request", c.number, c.generation, ref.id, ref.size, item.kind,
+                                  p[:item.size], client_of(c.account, c.user), ref.arrived_us))
         return 0

@@ -48,6 +48,7 @@ cdef class Proposer:
         uint32_t slot_next
         uint32_t slots_used
         unordered_map[uint64_t, Proposal] proposals
+        dict batches           # their bytes, by number
         list finished
         ordered_set[uint64_t] own_open     # unanswered sequences of the gateway's own session
         list sealed            # (number, bytes) of complete proposals
@@ -99,5 +100,6 @@ cdef class Proposer:
                            uint8_t flags) except 0
     cdef int close_own(self) except -1
     cdef int seal(self) except -1
+    cdef int note_slow(self, Slot *s, uint32_t item, int code, size_t size) except -1
     cdef int end_slot(self, Slot *s) except -1
     cdef int fail(self, const unsigned char[::1] batch, int code, ResponseWriter writer) except -1

@@ -28,6 +28,7 @@ from kvnode._core.bytes.buf cimport (
     kv_arena, kv_arena_free, kv_arena_init, kv_arena_reset, kv_buf_clear, kv_buf_free,
     kv_buf_trim, kv_put_bytes, kv_rd, kv_rd_init, kv_slice, kv_store_u32,
 )
+from kvnode._core.bytes.slices cimport slice_of
 from kvnode._core.codec.envelope cimport (
     ENV_FORMAT_FIRST, ENV_ITEM, FLAG_CLIENT_SESSION, STATE_REFUSED, Group, Request, Result,
     ResultGroup, env_add_request, env_begin_batch, env_next_group, env_next_request,
@@ -142,6 +143,7 @@ cdef class Proposer:
         self.proposal_next = 1
         self.own_sequence = 1
         self.sealed = []
+        self.batches = {}
         self.finished = []
         kv_arena_init(&self.arena)
 
@@ -417,7 +419,8 @@ cdef class Proposer:
         if self.batch.err:
             raise MemoryError
         env_set_groups(&self.batch, 0, self.batch_groups)
-        self.sealed.append((self.proposal_next, self.batch.p[:self.batch.n]))
+        batch = self.batches[self.proposal_next] = self.batch.p[:self.batch.n]
+        self.sealed.append((self.proposal_next, batch))
         self.proposals[self.proposal_next] = Proposal(
             left=self.batch_groups, size=self.batch.n, scans=self.batch_scans)
         self.open_bytes += self.batch.n
@@ -461,7 +464,7 @@ cdef class Proposer:
         return self.own_sequence - dereference(self.own_open.begin()) if self.own_open.size() else 0
 
     def propose(self, uint32_t token, int kind, const unsigned char[::1] body not None,
-                uint32_t user=USER_NODE) -> None:
+                uint32_t user=USER_NODE, bytes author not None=b"") -> None:
         """Proposes a request from Python. `own` receives the response under `token`."""
         cdef RequestHandle ref = self.own.handle(0, 0, token, 0, 0, user)
         if shortage_of(self.counters) == SHORTAGE_ALL:
@@ -469,7 +472,7 @@ cdef class Proposer:
             return
         cdef const uint8_t *p = &body[0] if body.shape[0] else NULL
         cdef size_t n = body.shape[0]
-        cdef Request q = Request(kind, 0, kv_slice(NULL, 0), kv_slice(p, n))
+        cdef Request q = Request(kind, 0, slice_of(author), kv_slice(p, n))
         self.accounts.start_write(&ref, False)
         self.add_own(&ref, &q)
 
@@ -528,6 +531,8 @@ cdef class Proposer:
                 code = CODE_UNAVAILABLE
             res_results(&g, &rr, &left)
             while res_next(&rr, &left, &q) == ENV_ITEM and i < s.count:
+                if s.since_ns and self.writers.slow.wants(&refs[i], now):
+                    self.note_slow(s, i, q.code, q.body.n)
                 self.settle(&refs[i], code if g.state == STATE_REFUSED else q.code, g.state,
                             q.body.p, q.body.n)
                 i += 1
@@ -550,6 +555,25 @@ cdef class Proposer:
             return self.writers.of(ref).respond(ref, CODE_APPLIED, state, p, summary_bytes(p, n))
         return self.writers.of(ref).respond(ref, code, state, p, n)
 
+    cdef int note_slow(self, Slot *s, uint32_t item, int code, size_t size) except -1:
+        """Finds a slow write in its proposal, and reports it. Its response has `size` bytes."""
+        cdef bytes batch = self.batches.get(s.proposal, b"")
+        cdef kv_rd r, requests
+        cdef uint32_t _, groups, left
+        cdef Group g
+        cdef Request q
+        kv_rd_init(&r, <const uint8_t *> batch, len(batch))
+        if env_read_head(&r, &groups) != ENV_ITEM:
+            return 0
+        while env_next_group(&r, &groups, &g) == ENV_ITEM:
+            if g.slot == s.number:
+                env_requests(&g, &requests, &left)
+                for _ in range(item + 1):
+                    env_next_request(&requests, &left, &q)
+                return self.writers.slow.note(&s.many[item] if s.many != NULL else &s.one, q.kind,
+                                              q.body, code, size, s.since_ns, 0)
+        return 0
+
     cdef int end_slot(self, Slot *s) except -1:
         cdef Proposal *proposal
         if s.sequence:
@@ -562,6 +586,7 @@ cdef class Proposer:
                 self.open_scans -= proposal.scans
                 self.finished.append(s.proposal)
                 self.proposals.erase(s.proposal)
+                del self.batches[s.proposal]
         free(s.many)
         s.many = NULL
         s.count = 0
@@ -589,6 +614,7 @@ cdef class Proposer:
         cdef Group g
         cdef Slot *s
         cdef RequestHandle *refs
+        cdef uint64_t now = meter_now_ns()
         kv_rd_init(&r, &batch[0], batch.shape[0])
         if env_read_head(&r, &left) != ENV_ITEM:
             raise DecodeError("not a batch")
@@ -597,13 +623,20 @@ cdef class Proposer:
             if s == NULL:
                 continue
             refs = s.many if s.many != NULL else &s.one
+            failed = False
             for i in range(s.count):
+                if writer is not None and (
+                        self.freed.original_writer(&refs[i]) != <int> writer.number):
+                    continue
+                failed = True
+                if s.since_ns and self.writers.slow.wants(&refs[i], now):
+                    self.note_slow(s, i, code, 0)
                 if writer is None:
                     self.settle(&refs[i], code, STATE_REFUSED, NULL, 0)
-                elif self.freed.original_writer(&refs[i]) == <int> writer.number:
+                else:
                     self.writers.of(&refs[i]).refuse(&refs[i], code)
-                    count_failed(s, &g)
-            if writer is None:
+            if failed:
                 count_failed(s, &g)
+            if writer is None:
                 self.end_slot(s)
         return 0

@@ -40,6 +40,7 @@ cdef class ReadQueue:
         ReadSet serial
         LongReads longs
         RespHeader head
+        uint64_t started_ns    # when the current set began to be served
         RevisionFinder finder
         kv_buf resolved        # a RangeRequest whose time was turned into a revision
 
@@ -50,10 +51,10 @@ cdef class ReadQueue:
                      size_t n) except -1
     # Returns the memory held by queued reads.
     cdef size_t bytes(self) noexcept nogil
+    cdef int note(self, const ReadItem *item, kv_slice body, int code, size_t size) except -1
     cdef int refuse_set(self, ReadSet *s, int code) except -1
     cdef int serve(self, RangeReader reader, ReadSet *s) except -1
     cdef int resolve_time(self, RangeReader reader, RangeReq *req, kv_slice *body) except -1
-    cdef int serve_txn(self, RangeReader reader, ReadItem *item, const uint8_t *p,
-                       uint64_t since_ns) except -1
+    cdef int serve_txn(self, RangeReader reader, ReadItem *item, const uint8_t *p) except -1
     cdef int serve_short(self, RangeReader reader, ResponseWriter writer, ReadItem *item,
                          const RangeReq *req, kv_slice body) except -1

@@ -127,8 +127,17 @@ cdef class ReadQueue:
         self.refuse_set(&self.serial, code)
         self.longs.refuse_all(code)
 
+    cdef int note(self, const ReadItem *item, kv_slice body, int code, size_t size) except -1:
+        """Reports a read of the current set if it was slow. Its response has `size` bytes."""
+        if self.writers.slow.wants(&item.ref, self.started_ns):
+            self.writers.slow.note(&item.ref, KIND_TXN if item.flags & READ_TXN else KIND_RANGE,
+                                   body, code, size, self.longs.queued_ns, self.started_ns)
+        return 0
+
     cdef int refuse_set(self, ReadSet *s, int code) except -1:
+        self.longs.queued_ns, self.started_ns = s.since_ns, meter_now_ns()
         for item in s.items:
+            self.note(&item, kv_slice(s.bodies.p + item.at, item.n), code, 0)
             self.writers.of(&item.ref).refuse(&item.ref, code)
             meter_response(KIND_TXN if item.flags & READ_TXN else KIND_RANGE, True,
                            meter_now_ns() - s.since_ns, 1)
@@ -141,11 +150,12 @@ cdef class ReadQueue:
         cdef kv_buf *out
         cdef const uint8_t *p
         cdef kv_slice body
+        cdef size_t base
         cdef RangeReq req
         cdef int code
         if s.items.empty():
             return 0
-        cdef uint64_t started = meter_now_ns()
+        self.longs.queued_ns, self.started_ns = s.since_ns, meter_now_ns()
         self.admission.use_snapshot(reader)
         for item in s.items:
             writer = self.writers.of(&item.ref)
@@ -157,7 +167,7 @@ cdef class ReadQueue:
                 self.accounts.wait(&item.ref, KIND_RANGE, item.flags, NULL, p, item.n)
                 continue
             if item.flags & READ_TXN:
-                self.serve_txn(reader, &item, p, s.since_ns)
+                self.serve_txn(reader, &item, p)
                 continue
             code = decode_range(p, item.n, &req)
             if code == CODE_OK and self.admission.on and item.ref.user != USER_NODE:
@@ -166,6 +176,7 @@ cdef class ReadQueue:
             if code == CODE_OK and req.time_ms:
                 code = self.resolve_time(reader, &req, &body)
             if code:
+                self.note(&item, body, code, 0)
                 writer.refuse(&item.ref, code)
                 meter_range(code)
             elif item.flags & READ_STREAM:
@@ -174,11 +185,13 @@ cdef class ReadQueue:
                 self.serve_short(reader, writer, &item, &req, body)
             else:
                 out = writer.open_response(&item.ref)
+                base = out.n
                 code = reader_serve(reader, KIND_RANGE, body.p, body.n, &self.head, out)
+                self.note(&item, body, code, 0 if code else out.n - base)
                 writer.close_response(&item.ref, code)
                 meter_range(code)
         cdef uint64_t ended = meter_now_ns()
-        meter_ranges(ended - started, ended - s.since_ns)
+        meter_ranges(ended - self.started_ns, ended - s.since_ns)
         clear_set(s)
         return 0
 
@@ -196,12 +209,12 @@ cdef class ReadQueue:
             body[0] = kv_slice(self.resolved.p, self.resolved.n)
         return code
 
-    cdef int serve_txn(self, RangeReader reader, ReadItem *item, const uint8_t *p,
-                       uint64_t since_ns) except -1:
+    cdef int serve_txn(self, RangeReader reader, ReadItem *item, const uint8_t *p) except -1:
         cdef int code = self.admission.read_txn(reader, item.ref.user, kv_slice(p, item.n))
         if code == CODE_OK:
-            return self.longs.start_txn(&item.ref, p, item.n, &self.head, reader, since_ns)
-        meter_response(KIND_TXN, True, meter_now_ns() - since_ns, 1)
+            return self.longs.start_txn(&item.ref, p, item.n, &self.head, reader)
+        self.note(item, kv_slice(p, item.n), code, 0)
+        meter_response(KIND_TXN, True, meter_now_ns() - self.longs.queued_ns, 1)
         return self.writers.of(&item.ref).refuse(&item.ref, code)
 
     cdef int serve_short(self, RangeReader reader, ResponseWriter writer, ReadItem *item,
@@ -228,6 +241,7 @@ cdef class ReadQueue:
                 return writer.undo_response(&item.ref)
             range_free(&st)
             code = read_code(rc)
+        self.note(item, body, code, 0 if code else out.n - base)
         writer.close_response(&item.ref, code)
         meter_range(code)
         return 0

@@ -4,6 +4,7 @@ from libc.stdint cimport uint8_t, uint32_t
 
 from kvnode._core.bytes.buf cimport kv_buf
 from kvnode._core.admission.memory_accounts cimport MemoryAccounts, RequestHandle
+from kvnode._core.gateway.slow_requests cimport SlowRequests
 from kvnode._core.http2.calls cimport Call, Calls
 
 
@@ -19,7 +20,7 @@ cdef class ResponseWriter:
 
     cdef inline RequestHandle handle(self, uint32_t conn, uint32_t generation, uint32_t id,
                                      uint32_t size, uint32_t account, uint32_t user) noexcept:
-        return RequestHandle(self.number, account, conn, generation, id, size, 0, user)
+        return RequestHandle(self.number, account, conn, generation, id, size, 0, user, 0)
 
     # Whether the client is still waiting for the response.
     cdef bint alive(self, const RequestHandle *ref) noexcept
@@ -39,6 +40,7 @@ cdef class ResponseWriter:
 cdef class ResponseWriters:
     cdef list writers
     cdef readonly MemoryAccounts accounts
+    cdef readonly SlowRequests slow
 
     cdef inline ResponseWriter of(self, const RequestHandle *ref):
         return <ResponseWriter> self.writers[ref.writer]

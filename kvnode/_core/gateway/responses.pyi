@@ -1,10 +1,12 @@
 from typing import Final
 
 from kvnode._core.admission.memory_accounts import MemoryAccounts
+from kvnode._core.gateway.slow_requests import SlowRequests
 
 class ResponseWriter: ...
 
 class ResponseWriters:
+    slow: Final[SlowRequests]
     accounts: Final[MemoryAccounts]
     def __init__(self, accounts: MemoryAccounts | None = None) -> None: ...
     def add(self, writer: ResponseWriter) -> None: ...

@@ -44,6 +44,7 @@ cdef class ResponseWriters:
 
     def __cinit__(self, MemoryAccounts accounts=None):
         self.accounts = MemoryAccounts() if accounts is None else accounts
+        self.slow = SlowRequests(self.accounts)
         self.writers = []
 
     def add(self, ResponseWriter writer not None) -> None:

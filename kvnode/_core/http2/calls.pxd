@@ -42,6 +42,8 @@ cdef class Calls:
     cdef uint32_t account(self, Call call) noexcept
     # The calling user (admission/admission).
     cdef uint32_t user(self, Call call) noexcept
+    # When the call was opened, in monotonic microseconds. The method now reports it if it is slow.
+    cdef uint64_t take_start(self, Call call) noexcept
     # Charges the client for n bytes that the method holds for this call. A negative n refunds.
     cdef void charge(self, Call call, int64_t n) noexcept
     # Bytes that the stream accepts before it is full. If <= 0, wait for on_space.

@@ -51,6 +51,9 @@ cdef class Calls:
     cdef uint32_t user(self, Call call) noexcept:
         return 0
 
+    cdef uint64_t take_start(self, Call call) noexcept:
+        return 0
+
     cdef void charge(self, Call call, int64_t n) noexcept:
         pass
 

@@ -484,6 +484,7 @@ cdef class Connection:
         self.holder = Holder(
             http2.accounts, transport.abort, TLS_CONNECTION_BYTES if web else CONNECTION_BYTES)
         self.holder.author = author
+        self.holder.set_peer(peer)
         self.account = self.holder.account
         http2.conns[self] = None
         nghttp2_submit_settings(self.session, NGHTTP2_FLAG_NONE, settings, 3)

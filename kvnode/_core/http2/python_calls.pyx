@@ -331,6 +331,7 @@ cdef class PythonStreams(Streams):
         c.peer = peer
         c.holder = Holder(self.accounts, c.evict)
         c.holder.author = author
+        c.holder.set_peer(peer)
         cdef Stream *s = c.start(self, path.encode(), c.holder.account)
         if s != NULL:
             s.user = user

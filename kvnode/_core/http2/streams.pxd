@@ -56,6 +56,7 @@ cdef cppclass CallState:
     bint delivering            # an upcall is reading `input`
     bint parked                # its messages are waiting for a read barrier (invariant 5)
     bint in_message            # between begin_message and end_message
+    bint timed_by_method       # it is left out of take_slow
     const char *http_status
     int status
     size_t queued              # unsent bytes in all segments

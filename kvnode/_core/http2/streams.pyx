@@ -24,6 +24,7 @@ import zlib
 from libc.stdint cimport UINT64_MAX
 from libc.string cimport memcpy, memmove, memset
 
+from kvnode._core.admission.memory_accounts cimport client_of
 from kvnode._core.bytes.buf cimport (
     kv_buf_free, kv_buf_grow, kv_buf_trim, kv_load_be32, kv_load_u32, kv_put_bytes, kv_put_u8,
     kv_put_u32, kv_store_be32,
@@ -500,6 +501,13 @@ cdef class Streams(Calls):
         cdef Stream *s = self.find(call)
         return s.user if s != NULL else 0
 
+    cdef uint64_t take_start(self, Call call) noexcept:
+        cdef Stream *s = self.find(call)
+        if s == NULL:
+            return 0
+        s.timed_by_method = True
+        return s.started_us
+
     cdef void charge(self, Call call, int64_t n) noexcept:
         cdef Stream *s = self.find(call)
         if s != NULL:
@@ -710,9 +718,11 @@ cdef class Streams(Calls):
     cdef int count_end(self, Stream *s, int status) except -1:
         cdef Route *r = s.route
         cdef uint64_t us = self.now() - s.started_us
-        if 0 < self.slow_us < us and not (r.client_streams or r.server_streams):
+        if 0 < self.slow_us < us and not (r.client_streams or r.server_streams
+                                          or s.timed_by_method):
             if self.slow_count < SLOW_MAX:
-                self.slow_calls.append((<str> r.path, us, status))
+                self.slow_calls.append(
+                    (<str> r.path, us, status, client_of(s.account, s.user), s.received))
             self.slow_count += 1
         RPCS_HANDLED.add(
             1, r.series * GRPC_CODES + (status if 0 <= status < GRPC_CODES else GRPC_UNKNOWN))
@@ -724,7 +734,10 @@ cdef class Streams(Calls):
         self.slow_us = us
 
     def take_slow(self) -> tuple:
-        """Returns and resets ([(path, us, status)] of the first SLOW_MAX slow calls, total)."""
+        """Returns and resets the first SLOW_MAX slow calls, and the number of all.
+
+        A call is (path, microseconds, status, (user, author, address), bytes received).
+        """
         out = self.slow_calls, self.slow_count
         self.slow_calls = []
         self.slow_count = 0

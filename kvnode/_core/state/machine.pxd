@@ -29,6 +29,7 @@ ctypedef struct Loop:
     uint64_t saved_stored     # the value of "stored" in TREE_META
     bint responding            # whether to encode results and update metrics
     kv_slice members          # the member table to store with the entries; empty if unchanged
+    void *audited             # Machine.audited
     kv_buf outcome            # of the current group
     Outbox *outs
     size_t outs_n
@@ -42,6 +43,7 @@ cdef class Machine:
     cdef Loop loop
     cdef bint dead
     cdef readonly uint64_t examined_bytes     # by the last call of free_some
+    cdef readonly list audited    # see `apply`
     cdef int check(self) except -1
     cdef int fail(self, error, str doing) except -1
     cdef snapshot(self, str doing)

@@ -5,6 +5,8 @@ from typing_extensions import Buffer
 from kvnode._core.storage.store import Store
 
 class Machine:
+    @property
+    def audited(self) -> list[tuple[int, int, bytes, int, bytes, bytes]]: ...
     applied_index: Final[int]
     applied_term: Final[int]
     revision: Final[int]

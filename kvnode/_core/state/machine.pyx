@@ -49,13 +49,14 @@ from libc.stdint cimport int64_t, uint32_t
 from libc.stdlib cimport free, realloc
 from libc.string cimport memset, strlen
 
-from kvnode._core.auth.grants cimport grants_need, grants_set_epoch
+from kvnode._core.auth.grants cimport grants_need, grants_on, grants_set_epoch
+from kvnode._core.auth.records cimport auth_tree
 from kvnode._core.auth.users cimport EPOCH_FIRST
 from kvnode._core.bytes.buf cimport (
     kv_buf_clear, kv_buf_free, kv_buf_trim, kv_get_bytes, kv_load_u32, kv_load_u64, kv_put_bytes,
     kv_rd, kv_rd_init,
 )
-from kvnode._core.bytes.slices cimport slice_of
+from kvnode._core.bytes.slices cimport bytes_of, slice_of
 from kvnode._core.codec.envelope cimport (
     ENV_GROUP_BYTES, ENV_ITEM, FLAG_CLIENT_SESSION, STATE_EXECUTED,
     STATE_REPEATED, Group, Request, env_check_batch, env_code, env_next_group, env_next_request,
@@ -74,7 +75,8 @@ from kvnode._core.mvcc.writer cimport (
 )
 from kvnode._core.shared.codes cimport (
     CODE_MALFORMED, CODE_OK, CODE_OUTCOME_UNKNOWN, CODE_PERMISSION_DENIED,
-    KIND_LEASE_GRANT, NEED_USER, USER_NODE,
+    KIND_AUTH_ENABLE, KIND_COMPACT, KIND_LEASE_GRANT, KIND_ROLE_REVOKE_PERMISSION, NEED_USER,
+    USER_NODE,
 )
 from kvnode._core.shared.meters cimport Counter, Gauge, Histogram, meter_now_ns
 from kvnode._core.shared.request_meters cimport (
@@ -91,6 +93,7 @@ from kvnode._core.state.sessions cimport (
 from kvnode._core.storage.store cimport TREE_LEASES, TREE_META
 from kvnode._core.storage.store_txn cimport ReadTxn
 
+from kvnode._core.auth.records import NUMBER
 from kvnode._core.shared import metrics
 from kvnode.base import codes, limits
 from kvnode.base.errors import ConfigError, CorruptionError, DiskError, NewerFormatError
@@ -173,6 +176,23 @@ cdef inline uint64_t granted_ttl(const kv_buf *leases) noexcept nogil:
     return <uint64_t>(<const LeaseEvent *>(leases.p + leases.n) - 1).ttl
 
 
+cdef inline bint is_audited(int kind) noexcept nogil:
+    return kind == KIND_COMPACT or KIND_AUTH_ENABLE <= kind <= KIND_ROLE_REVOKE_PERMISSION
+
+
+cdef int execute_audited(Loop *m, const Group *g, const Request *q, uint32_t user, bint internal,
+                         kv_buf *out) except -1 with gil:
+    """Like `exec_request`. It first looks up the user, whom the request may delete."""
+    found = None
+    if grants_on(&m.x.grants):
+        found = auth_tree(m.x.w.ops, m.x.w.txn).get(NUMBER + (<object>user).to_bytes(4, "big"))
+    cdef int code = exec_request(&m.x, q, user, internal, out, &m.outcome)
+    if code == CODE_OK:
+        (<list>m.audited).append((m.x.index, q.kind, bytes_of(q.body), g.user, (found or b"")[4:],
+                                  bytes_of(q.author)))
+    return code
+
+
 cdef int execute(Loop *m, const Group *g, kv_buf *out) except -1 nogil:
     """Executes the group's requests in order and leaves its outcome in m.outcome."""
     cdef bint internal = g.session == 0 or g.user == USER_NODE
@@ -191,7 +211,10 @@ cdef int execute(Loop *m, const Group *g, kv_buf *out) except -1 nogil:
         if out != NULL:
             mark = res_open(out, at, q.kind)
         outcome_at = m.outcome.n
-        code = exec_request(&m.x, &q, user, internal, out, &m.outcome)
+        if m.responding and is_audited(q.kind):
+            code = execute_audited(m, g, &q, user, internal, out)
+        else:
+            code = exec_request(&m.x, &q, user, internal, out, &m.outcome)
         if m.responding:
             meter_request(q.kind, code)
             if q.kind == KIND_LEASE_GRANT and code == CODE_OK:
@@ -460,6 +483,8 @@ cdef class Machine:
                   int64_t block_max=limits.BLOCK_ENTRIES_MAX):
         cdef Loop *m = &self.loop
         self.store = store
+        self.audited = []
+        m.audited = <void *>self.audited
         exec_init(&m.x, &store.ops)
         m.x.sessions.limits = SessionLimits(
             session_limits[0], session_limits[1], session_limits[2], session_limits[3],
@@ -506,12 +531,15 @@ cdef class Machine:
 
         Without `respond` no results are encoded, which suits replaying the log at start-up.
         `members` is the member table after these entries, and is stored with them.
+        With `respond`, `audited` then lists the compactions and the changes of users and roles:
+        (index, kind, body, user, the user's name, the connection's author).
         Errors: AssertionError for a gap, with nothing applied. After CorruptionError, DiskError,
         MemoryError or NewerFormatError the machine is dead.
         """
         cdef Loop *m = &self.loop
         cdef size_t i, n = entries.shape[0]
         self.check()
+        del self.audited[:]
         if n == 0:
             return []
         if not entries_fit(m, &entries[0], n):

@@ -22,6 +22,7 @@ from kvnode.base.limits import KIB
 from kvnode.net.frames import ENTRY
 from kvnode.raft.configuration import decode_change
 from kvnode.raft.types import ENTRY_CONFIGURATION
+from kvnode.server.applier import audit
 from kvnode.server.applier.pending import Entry
 from kvnode.state.debt import Debt
 from kvnode.state.members import MemberTable
@@ -60,17 +61,24 @@ class OpenState:
         """Applies entries in one transaction.
 
         Returns the results per gateway incarnation (if `respond`), and whether the batch contained
-        a membership change.
+        a membership change. With `respond`, it also logs who changed users, members and history.
         """
-        members = None
-        for _, _, entry in batch:
+        members, changes = None, []
+        for index, _, entry in batch:
             if entry[_TYPE_OFFSET] == ENTRY_CONFIGURATION:
                 change = decode_change(bytes(entry[ENTRY.size :]))
-                members = MemberTable.decode(members or self.members).apply(change).encode()
+                old = MemberTable.decode(members or self.members)
+                members = (new := old.apply(change)).encode()
+                changes.append((index, old, new, change.context))
         data = batch[0][2] if len(batch) == 1 else b"".join([entry for _, _, entry in batch])
         results = self.write(lambda machine: machine.apply(data, respond, members), len(data))
         self.members = members or self.members
         self.freeing_debt.charge(self.machine.written_bytes)
+        if respond:
+            for request in self.machine.audited:
+                audit.log_request(*request)
+            for one in changes:
+                audit.log_members(*one)
         return results, members is not None
 
     def free(self, records: int, lowest_reading: int | None) -> bool:

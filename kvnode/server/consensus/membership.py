@@ -37,7 +37,7 @@ from kvnode.base.limits import LEARNERS_JOINING_MAX, MEMBERS_MAX
 from kvnode.base.ports import reachable_zmq_urls
 from kvnode.net.frames import ChangeMember, Frame, MemberChanged, Members
 from kvnode.net.link import Endpoint, Peer
-from kvnode.net.members import Member, MemberOp, encode_members
+from kvnode.net.members import Member, MemberOp, decode_author, encode_author, encode_members
 from kvnode.net.peer_frames import PeerFrame, later_start
 from kvnode.net.peer_header import Incoming
 from kvnode.net.senders import WAS_REMOVED, older_copy_text
@@ -75,6 +75,7 @@ class MemberRequest:
     row: Member | None = None
     send: Callable[[bytes], object] | None = None   # None for this member's own requests
     token: int = 0          # identifies the request to its sender
+    author: bytes = b""
     sent_to: int = 0
     lost: float = 0.0       # when `sent_to` stopped being the leader
 
@@ -289,8 +290,8 @@ class Membership:
             request.reply(changed.code, changed.index, changed.member)
 
     def enqueue(self, change: ChangeMember, send: Callable[[bytes], object]) -> None:
-        self.requests.append(
-            MemberRequest(change.op, change.member, self.loop.now, change.row, send, change.token))
+        self.requests.append(MemberRequest(change.op, change.member, self.loop.now, change.row,
+                                           send, change.token, decode_author(change.table)))
 
     def leads(self) -> bool:
         return self.node.role == Role.LEADER
@@ -339,6 +340,7 @@ class Membership:
         """Send a request to the leader, and return whether it was sent."""
         self.numbers += 1
         rows = encode_members([request.row]) if request.row is not None else b""
+        rows += encode_author(request.author)
         change = ChangeMember(self.numbers, request.op, request.member, rows)
         if not self.members.send(leader, PeerFrame.MEMBER_REQUEST, change.encode(), urgent=True):
             return False
@@ -463,6 +465,7 @@ class Membership:
         """Propose one change. Return None if Raft can't accept it yet."""
         node = self.node
         context = encode_members([] if row is None else [row], downgrade=downgrade)
+        context += encode_author(request.author)
         change = Change(kind, MemberID(request.member))
         try:
             apply_change(node.configuration, ConfigurationChange((change,)))

@@ -21,6 +21,7 @@ import logging
 import os
 import signal
 import sys
+from math import ceil
 from typing import Any
 
 import uvloop
@@ -58,6 +59,7 @@ from kvnode.server.gateway.open_proposals import FULL_SECONDS, OpenProposals
 from kvnode.server.gateway.own_requests import OwnRequests
 from kvnode.server.gateway.reading import Reading
 from kvnode.server.gateway.services import Services, create_http2
+from kvnode.server.gateway.slow_log import SlowLog, Stages
 from kvnode.server.gateway.turns import Turns
 from kvnode.server.gateway.users import Users
 from kvnode.server.gateway.watches import Watching
@@ -133,8 +135,10 @@ class Gateway:
             NativeKeys(config.zmq_key_file, config.zmq_allowed_keys_file)
             if config.zmq_key_file else None, cluster.leader, self.proposals.is_moving,
         )
+        self.create_slow_log()
         self.admin = NativeAdmin(
-            self.native.conns, member, self.keep_alives.calls, admission, accounts, self.batch_max
+            self.native.conns, member, self.keep_alives.calls, admission, accounts, self.batch_max,
+            self.slow_log,
         )
         certificates = None
         if config.client_tls.used:
@@ -183,6 +187,13 @@ class Gateway:
         )
         self.reading = Reading(self.reads, self.view, self.counters, self.consensus, cluster, turns)
         self.view.reading.append(self.reads.lowest_reading)
+
+    def create_slow_log(self) -> None:
+        limit_us = ceil(self.start.config.warning_unary_request_duration * 1e6)
+        self.stages = Stages(self.loop, self.counters, limit_us,
+                             lambda: self.proposals.open or self.reads.reads_waiting)
+        self.slow_log = SlowLog(
+            limit_us, self.writers.slow, self.http2, self.stages, self.users.name_of)
 
     # --- start-up -------------------------------------------------------------------------------
 
@@ -272,6 +283,8 @@ class Gateway:
         blocked = self.writers.flush()
         self.will_flush = False
         self.http2.flush()
+        if self.stages.asleep and (self.proposals.open or self.reads.reads_waiting):
+            self.stages.wake()
         if proposer.overloaded != self.accounts.overloaded:
             self.http2.hold(proposer.overloaded)
         if proposer.release_waiting():
@@ -426,6 +439,7 @@ class Gateway:
         self.proposals.tick(self.gate.session_ready)
         self.reading.tick()
         self.keep_alives.tick()
+        self.slow_log.flush()
         if self.counters.get(QUARANTINE) and not self.quarantined:
             self.turns.soon()     # an applier that can't write its quarantine mark sends no frame
 
@@ -459,6 +473,7 @@ class Gateway:
                 self.loop.call_later(0.005, drained)
                 return
             self.counters.set(READING + self.start.number, 0)
+            self.slow_log.flush()
             self.native.stop()
             self.loop.stop()
 

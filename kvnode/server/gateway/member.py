@@ -155,11 +155,11 @@ class Member:
 
     # --- requests to the node's other processes -------------------------------------------------
 
-    def propose(self, kind: int, body: bytes, done: Done, user: int) -> None:
+    def propose(self, kind: int, body: bytes, done: Done, user: int, author: bytes = b"") -> None:
         if self.gate.closed:
             done(Code.QUARANTINED, b"")
         else:
-            token = self.requests.propose(kind, body, done, user)
+            token = self.requests.propose(kind, body, done, user, author)
             if self.cluster.several:
                 self.turns.loop.call_later(
                     self.cluster.timeout, self._time_out, self.requests.pending, token, b"")
@@ -186,13 +186,15 @@ class Member:
         self.defrags.finish(outcome.token, outcome.code, outcome.text)
 
     def change_member(
-        self, op: table.MemberOp, member: int, row: table.Member | None, done: Changed
+        self, op: table.MemberOp, member: int, row: table.Member | None, done: Changed,
+        author: bytes = b"",
     ) -> None:
         if op == table.MemberOp.ADD and row is not None:
             member = random_u64()
             row = row._replace(id=member)
         token = self.changes.add(done)
         rows = table.encode_members([row]) if row is not None else b""
+        rows += table.encode_author(author)
         if self.consensus.send(Frame.CHANGE_MEMBER, ChangeMember(token, op, member, rows).encode()):
             self.turns.loop.call_later(self.cluster.timeout, self._time_out, self.changes, token, 0)
         else:

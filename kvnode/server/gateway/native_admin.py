@@ -22,7 +22,6 @@ from kvnode._core.gateway.native_connections import NativeConnections
 from kvnode._core.shared.connection_errors import guarded
 from kvnode._core.shared.counters import QUARANTINE
 from kvnode.api.routes import NATIVE_HANDLERS, serve_native
-from kvnode.base.authors import author_of
 from kvnode.base.clock import random_u64
 from kvnode.base.codes import NEEDS, REQUESTS, USER_INVALID, USER_NOBODY, USER_OLD, Code, Kind, Need
 from kvnode.base.limits import SESSION_WINDOW
@@ -32,6 +31,7 @@ from kvnode.net.native import ITEM_BYTES
 from kvnode.proto import kvnodepb_pb2 as kvnodepb
 from kvnode.server.gateway.keepalives import FRAME_OF
 from kvnode.server.gateway.member import Member
+from kvnode.server.gateway.slow_log import Client, SlowLog
 
 TURN_REQUESTS = 64      # per connection
 
@@ -173,7 +173,7 @@ class Handshake:
         ).SerializeToString()
         self.conns.accept_hello(
             self.conn, self.generation, session, self.user, self.login, credit, body,
-            author_of(self.peer),
+            self.peer,
         )
 
 
@@ -187,6 +187,7 @@ class NativeAdmin:
     admission: Admission
     accounts: MemoryAccounts
     batch_bytes_max: int
+    slow_log: SlowLog
     waiting: dict[tuple[int, int], deque[list[Any]]] = field(default_factory=dict)
     """The requests that have not been started, by connection and generation."""
 
@@ -211,12 +212,17 @@ class NativeAdmin:
         return bool(self.waiting)
 
     def on_request(
-        self, conn: int, generation: int, rid: int, size: int, kind: int, body: bytes, user: int
+        self, conn: int, generation: int, rid: int, size: int, kind: int, body: bytes,
+        client: Client, arrived_us: int,
     ) -> None:
         """Execute a request other than a key-value request, if its user is allowed to."""
-        respond = partial(self.conns.respond_to_request, conn, generation, rid, size)
+        user, author, _ = client
         known = REQUESTS.get(kind)
         need = NEEDS[known.rpc] if known is not None and known.rpc else Need.NOTHING
+
+        def respond(code: int, response: bytes) -> None:
+            self.slow_log.on_native_call(kind, len(body), client, arrived_us, code, len(response))
+            self.conns.respond_to_request(conn, generation, rid, size, code, response)
 
         def execute(denied: int) -> None:
             if denied:
@@ -227,7 +233,7 @@ class NativeAdmin:
                 self.leases.submit(kind, body, respond, user)
             elif kind in NATIVE_HANDLERS:
                 serve_native(self.member, kind, body, respond, user,
-                             partial(_peer_of, self.conns, conn, generation))
+                             partial(_peer_of, self.conns, conn, generation), author)
             elif kind == Kind.SESSION_CLOSE:
                 self.member.requests.propose(kind, body, respond, user)
             else:

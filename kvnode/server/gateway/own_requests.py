@@ -40,10 +40,12 @@ class OwnRequests:
         self.turns = turns
         self.pending = Callbacks()
 
-    def propose(self, kind: int, body: bytes, done: Done, user: int = USER_NODE) -> int:
+    def propose(
+        self, kind: int, body: bytes, done: Done, user: int = USER_NODE, author: bytes = b""
+    ) -> int:
         """Execute a request through the log, and return its token in `pending`."""
         token = self.pending.add(done)
-        self.proposer.propose(token, kind, body, user)
+        self.proposer.propose(token, kind, body, user, author)
         self.turns.soon()
         return token
 

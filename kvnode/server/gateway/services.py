@@ -6,7 +6,6 @@ and `keepalives` add their own routes. The sockets belong to `listener`.
 
 from __future__ import annotations
 
-import logging
 import math
 
 from kvnode._core.admission.admission import Admission
@@ -17,17 +16,14 @@ from kvnode._core.http2.connection import Http2
 from kvnode.api.node import Node
 from kvnode.api.routes import ALWAYS_SERVED, attach
 from kvnode.base.clock import random_u64
-from kvnode.base.codes import STATUS, Code, Grpc, Kind
+from kvnode.base.codes import STATUS, Code, Kind
 from kvnode.base.config import Config
 from kvnode.base.limits import GRPC_OVERHEAD_BYTES, MIB, PUBLISH_MESSAGE_BYTES_MAX
 from kvnode.server.gateway.cluster import Cluster
 from kvnode.server.gateway.turns import QUIET_SECONDS, Turns
 
-log = logging.getLogger("gateway")
-
 # This is rarely reached, because clients are no longer read above the lower PENDING_BYTES_MAX.
 HELD_BYTES_MAX = 160 * MIB
-SLOW_SECONDS = 1.0
 STREAMS_SECONDS = 0.2
 
 
@@ -39,7 +35,7 @@ def lease_ttl_min(config: Config) -> int:
 
 def create_http2(config: Config, accounts: MemoryAccounts, admission: Admission) -> Http2:
     """Create the gRPC server. `accounts` tracks the memory held for clients."""
-    http2 = Http2(
+    return Http2(
         accounts=accounts,
         admission=admission,
         max_streams=config.max_concurrent_streams,
@@ -48,8 +44,6 @@ def create_http2(config: Config, accounts: MemoryAccounts, admission: Admission)
         ping_interval_us=int(config.grpc_keepalive_interval * 1e6),
         ping_timeout_us=int(config.grpc_keepalive_timeout * 1e6),
     )
-    http2.set_slow(int(config.warning_unary_request_duration * 1e6))
-    return http2
 
 
 class Services:
@@ -78,7 +72,6 @@ class Services:
         turns.busy.append(lambda: not http2.idle)
 
     def start(self) -> None:
-        self.turns.every(SLOW_SECONDS, self.log_slow_calls)
         self.turns.every(QUIET_SECONDS, self.check_leader)
 
     def wake(self) -> None:
@@ -103,12 +96,3 @@ class Services:
             self.http2.set_leader(False, end_streams=False)
         elif now - self.leaderless_since > self.leaderless_seconds_max:
             self.http2.set_leader(False)
-
-    def log_slow_calls(self) -> None:
-        """Log the unary calls that took longer than --warning-unary-request-duration."""
-        calls, count = self.http2.take_slow()
-        for path, us, status in calls:
-            fields = {"method": path, "time spent": f"{us / 1e6:.6f}s", "code": Grpc(status).name}
-            log.warning("request stats", extra={"fields": fields})
-        if count > len(calls):
-            log.warning("more slow requests", extra={"fields": {"count": count - len(calls)}})

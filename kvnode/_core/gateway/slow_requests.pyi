@@ -1,0 +1,9 @@
+from collections.abc import Callable
+
+from kvnode._core.admission.memory_accounts import MemoryAccounts
+
+class SlowRequests:
+    room: int
+    missed: int
+    def __init__(self, accounts: MemoryAccounts) -> None: ...
+    def start(self, threshold_us: int, report: Callable[..., None]) -> None: ...

@@ -1,0 +1,39 @@
+# distutils: language = c++
+"""Reports the reads and writes that took too long to server/gateway/slow_log, which logs them.
+
+Callers: `proposer`, `read_queue` and `long_reads`, when they answer a request.
+
+Invariant: a fast request costs one comparison, with a time that its caller has anyway.
+"""
+
+from libc.stdint cimport INT64_MAX
+
+from kvnode._core.admission.memory_accounts cimport Account, client_of
+from kvnode._core.bytes.slices cimport bytes_of
+from kvnode._core.shared.meters cimport meter_now_ns
+
+
+cdef class SlowRequests:
+    """It reports nothing until `start` is called."""
+
+    def __cinit__(self, MemoryAccounts accounts not None):
+        self.accounts = accounts
+        self.threshold_ns = INT64_MAX
+
+    def start(self, uint64_t threshold_us, report not None) -> None:
+        """Calls report(kind, body, code, response bytes, client, times) while there is `room`.
+
+        client: (user, author, address).
+        times: when it arrived, was queued, was started and ended, in monotonic microseconds.
+        """
+        self.threshold_ns = min(threshold_us, INT64_MAX // 1000) * 1000
+        self.report = report
+
+    cdef int note(self, const RequestHandle *ref, int kind, kv_slice body, int code,
+                  uint64_t response_bytes, uint64_t queued_ns, uint64_t started_ns) except -1:
+        cdef Account *account = self.accounts.of(ref)
+        cdef uint64_t ended_us = meter_now_ns() // 1000
+        times = (ref.arrived_us, max(ref.arrived_us, queued_ns // 1000),
+                 started_ns // 1000 or ended_us, ended_us)
+        self.report(kind, bytes_of(body), code, response_bytes, client_of(account, ref.user), times)
+        return 0
