@@ -147,8 +147,10 @@ def _join(parts: Iterator[_Entry]) -> Iterator[_Entry]:
 
 def describe_stamp(stamp: Stamp | None) -> Json | None:
     """Returns the time, the author and the message as the commands print them."""
-    return stamp and {"time": stamps.time_text(stamp), "author": stamps.author_text(stamp),
-                      "message": stamps.message_text(stamp)}
+    if stamp is None:
+        return None
+    return {"time": stamps.time_text(stamp), "author": stamps.author_text(stamp),
+            "message": stamps.message_text(stamp)}
 
 
 def _describe(stored: KeyValue) -> Json:

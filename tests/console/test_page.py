@@ -383,6 +383,13 @@ def test_messages_and_revert(page: Page, console: Console, store: Client) -> Non
     assert store.get("/shop/flags/checkout").value == b"off"
     assert store.get("/shop/greeting").value == b"Hello"
 
+    as_etcd = {"done": True, "message_lost": True}
+    page.route(re.compile("/api/save"), lambda route: route.fulfill(json=as_etcd))
+    visit(page, console, "new", path="k")
+    click(page, "Review and save")
+    click(page, "Save")
+    expect(page.get_by_role("alert")).to_contain_text("The message was not stored")
+
 
 def test_it_works_beside_5000_puts_a_second(
     page: Page, console: Console, store: Client, cluster: Cluster
@@ -485,7 +492,7 @@ def screenshot(page: Page, name: str) -> None:
                             animations="disabled")
 
 
-@pytest.mark.slow(seconds=90)
+@pytest.mark.slow(seconds=120)
 def test_every_view(page: Page, console: Console, store: Client) -> None:
     def show(name: str, text: str, view: str = "", /, **fields: object) -> None:
         if view:

@@ -67,15 +67,17 @@ export function History({ kind, path = "", from, to }) {
             </form>
             ${!isKey && html`
               <${Button} icon="Download" onClick=${open(Export, newer)}>Export ${newer}<//>`}
-            ${known && !session.read_only && html`
-              <${Button} icon="Undo2" onClick=${open(Revert, newer)}>Revert ${newer}<//>`}
             ${path && !session.read_only && html`
               <${Button} icon="Undo2" onClick=${open(isKey ? RestoreKey : Rollback, target)}>
                 Roll back to ${target}<//>`}
           </div>
-          ${known?.stamp && html`
-            <div class="mb-3"><div class="name fw-semibold">${known.stamp.message}</div>
-              <${Stamp} stamp=${known.stamp} /></div>`}
+          ${known && html`
+            <div class="toolbar">
+              <div class="me-auto"><div class="name fw-semibold">${known.stamp?.message}</div>
+                <${Stamp} stamp=${known.stamp} /></div>
+              ${!session.read_only && html`
+                <${Button} icon="Undo2" onClick=${open(Revert, newer)}>Revert ${newer}<//>`}
+            </div>`}
           ${known && !isKey
             ? html`<${Changes} folder=${path} summary=${known} ...${{ older, newer }} />`
             : html`<${isKey ? KeyDiff : FolderDiff} ...${{ path, older, newer }} />`}

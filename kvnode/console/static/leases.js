@@ -14,13 +14,13 @@ export function Leases({ id, skip }) {
     <h1 class="h4 mb-3">${id ? `Lease ${id}` : "Leases"}</h1>
     <${Loaded} from=${useData("leases", { id, skip })}>${({ leases, count, next }) => html`
       ${leases.length ? html`
-        <${Table} head=${["Lease", "Time left", "Keys"]}>${leases.map((lease) => html`
+        <${Table} stacked head=${["Lease", "Time left", "Keys"]}>${leases.map((lease) => html`
           <tr key=${lease.id}>
             <td><${LeaseLink} id=${lease.id} /></td>
             <td><div class="small mb-1">
                 ${duration(Math.max(lease.ttl, 0))} of ${duration(lease.granted)}</div>
               <${Meter} label="Time left" part=${lease.ttl / lease.granted} /></td>
-            <td class="w-50">
+            <td class="lease-keys">
               ${lease.keys.map((path) => html`<div><${KeyLink} path=${path} /></div>`)}
               ${!lease.count && html`<span class="text-body-secondary">None</span>`}
               ${lease.count > lease.keys.length && html`
@@ -46,10 +46,10 @@ export function Locks() {
         <${Alert}>
           This list may be incomplete: ${counted(unchecked, "lease")} were not checked.<//>`}
       ${locks.map(({ name, count, queue }) => html`
-        <section key=${name} class="lock stacked" aria-label=${name}>
+        <section key=${name} class="lock" aria-label=${name}>
           <div class="toolbar"><h2 class="h6 name m-0">${name}</h2>
             <span class="text-body-secondary">${number(count - 1)} waiting</span></div>
-          <${Table} head=${["Place", "Key", "Lease", "Value", "Since revision"]}>
+          <${Table} stacked head=${["Place", "Key", "Lease", "Value", "Since revision"]}>
             ${queue.map((one, at) => html`
             <tr key=${one.path}>
               <td><${Badge} kind=${at ? "secondary" : "success"}>

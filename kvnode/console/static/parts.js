@@ -52,7 +52,7 @@ export const Stamp = ({ stamp }) => html`
 // Asks why a change is made. `message` is a ref, so that typing does not redraw a diff.
 const MessageField = ({ message }) => html`
   <input class="form-control form-control-sm message" aria-label="Message" autocomplete="off"
-         placeholder="Why? This message is optional" defaultValue=${message.current}
+         placeholder="Message (optional)" defaultValue=${message.current}
          onInput=${(event) => (message.current = event.target.value.trim())} />`;
 
 export const Empty = ({ icon, title, children }) => html`
@@ -71,11 +71,14 @@ export function Loaded({ from: { data, error }, children }) {
   return html`<${Empty} icon=${icon} title=${title}>${error.message}<//>`;
 }
 
-export const Table = ({ head, children }) => html`
-  <div class="card table-responsive mb-3"><table class="table table-hover align-middle mb-0">
-    <thead><tr>${head.map((title) => html`<th scope="col">${title}</th>`)}</tr></thead>
-    <tbody>${children}</tbody>
-  </table></div>`;
+// On a phone, a `stacked` table puts each cell on its own line, after its `data-title`.
+export const Table = ({ head, stacked, children }) => html`
+  <div class="card table-responsive mb-3 ${stacked && "stacked"}">
+    <table class="table table-hover align-middle mb-0">
+      <thead><tr>${head.map((title) => html`<th scope="col">${title}</th>`)}</tr></thead>
+      <tbody>${children}</tbody>
+    </table>
+  </div>`;
 
 export const Meter = ({ label, part, kind = "primary" }) => html`
   <div class="progress" role="progressbar" aria-label=${label}

@@ -36,9 +36,9 @@ const figures = (row) => ({
 });
 
 const Rows = ({ title, rows, view, total, folder }) => html`
-  <section class="stacked" aria-label=${title}>
+  <section aria-label=${title}>
     <h2 class="h6">${title}</h2>
-    <${Table} head=${["Name", ...Object.keys(figures(total))]}>${rows.map((row) => html`
+    <${Table} stacked head=${["Name", ...Object.keys(figures(total))]}>${rows.map((row) => html`
       <tr key=${row.path}>
         <td><a class="name d-block mb-1" href=${link(view, { path: row.path })}>
           ${row.path.slice(folder.length) || row.path}</a>
