@@ -24,7 +24,7 @@ const (
 	firstHelloTimeout = time.Second
 	helloDoublingsMax = 3
 	closeTimeout      = 2 * time.Second
-	retryPause        = 50 * time.Millisecond
+	dialPause         = 50 * time.Millisecond // between connections, however many calls are waiting
 )
 
 // Config says where and how to connect.
@@ -37,7 +37,7 @@ type Config struct {
 type Client struct {
 	config     Config
 	alive      context.Context
-	end        context.CancelFunc
+	end        context.CancelCauseFunc
 	goroutines sync.WaitGroup
 	current    atomic.Pointer[connection]
 
@@ -45,6 +45,7 @@ type Client struct {
 	addresses     addresses
 	helloTimeouts int // since a member last responded
 	token         string
+	nextDial      time.Time
 }
 
 // New returns a client, which connects at its first call. Close it after use.
@@ -60,20 +61,20 @@ func New(config Config) (*Client, error) {
 		}
 		c.addresses.endpoints = append(c.addresses.endpoints, parsed)
 	}
-	c.alive, c.end = context.WithCancel(context.Background())
+	c.alive, c.end = context.WithCancelCause(context.Background())
 	return c, nil
 }
 
-// Close ends the session, and all calls and watches.
+// Close ends the session, all calls and watches, and the renewals of leases.
 func (c *Client) Close() {
-	if conn := c.current.Load(); conn != nil {
+	if conn := c.current.Load(); conn != nil && conn.currentSession() != nil {
 		// A failure is harmless, because the cluster evicts unused sessions.
-		body, _ := proto.Marshal(&kvnodepb.SessionClose{Session: conn.session.id})
+		body, _ := proto.Marshal(&kvnodepb.SessionClose{Session: conn.currentSession().id})
 		ctx, cancel := context.WithTimeout(c.alive, closeTimeout)
 		defer cancel()
 		conn.call(ctx, request{kind: kindSessionClose, body: body, patience: 1})
 	}
-	c.end()
+	c.end(ErrClosed)
 	c.dialing <- struct{}{}
 	c.goroutines.Wait()
 	<-c.dialing
@@ -87,22 +88,22 @@ func (c *Client) connect(ctx context.Context) (*connection, error) {
 	case <-ctx.Done():
 		return nil, ErrTimeout
 	}
-	hello := &kvnodepb.Hello{
-		VersionMin: 1, VersionMax: 1, ClientName: "kvnode-go", WantSession: true, Token: c.token,
-	}
-	if c.token == "" {
-		hello.User, hello.Password = c.config.User, c.config.Password
-	}
 	var session *session
 	if conn := c.current.Load(); conn != nil {
 		if conn.usable() {
 			return conn, nil
 		}
-		session, hello.Session = conn.session, conn.session.id
+		session = conn.currentSession()
 	}
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	defer context.AfterFunc(c.alive, cancel)()
+	select {
+	case <-time.After(time.Until(c.nextDial)):
+		defer func() { c.nextDial = time.Now().Add(dialPause) }()
+	case <-ctx.Done():
+		return nil, ErrTimeout
+	}
 	address, err := c.addresses.next(ctx)
 	if err != nil {
 		return nil, err
@@ -110,7 +111,9 @@ func (c *Client) connect(ctx context.Context) (*connection, error) {
 	doublings := min(c.helloTimeouts/len(c.config.Endpoints), helloDoublingsMax)
 	ctx, cancel = context.WithTimeout(ctx, firstHelloTimeout<<doublings)
 	defer cancel()
-	socket, err := dial(ctx, address, hello)
+	// Opening a session needs a quorum, which a serializable read does not. So this only resumes one.
+	resumed, _ := session.header()
+	socket, err := dial(ctx, address, c.hello(resumed, false))
 	if ctx.Err() != nil {
 		c.helloTimeouts++
 	} else if codeOf(err) != ErrUnavailable {
@@ -125,12 +128,23 @@ func (c *Client) connect(ctx context.Context) (*connection, error) {
 	if socket.limits.Token != "" {
 		c.token = socket.limits.Token
 	}
-	if session == nil || session.id != socket.limits.Session {
-		session = newSession(socket.limits.Session, socket.limits.Window)
+	if socket.limits.Session != resumed {
+		session = nil
 	}
-	conn := newConnection(c.alive, &c.goroutines, socket, session)
+	conn := newConnection(c.alive, &c.goroutines, socket, session, c.hello(0, true))
 	c.current.Store(conn)
 	return conn, nil
+}
+
+func (c *Client) hello(session uint64, wantSession bool) *kvnodepb.Hello {
+	hello := &kvnodepb.Hello{
+		VersionMin: 1, VersionMax: 1, ClientName: "kvnode-go", Token: c.token,
+		Session: session, WantSession: wantSession,
+	}
+	if c.token == "" {
+		hello.User, hello.Password = c.config.User, c.config.Password
+	}
+	return hello
 }
 
 // retry runs attempt on one connection after another, until its result is final.
@@ -151,10 +165,6 @@ func (c *Client) retry(ctx context.Context, attempt func(*connection) error) (er
 		if conn != nil && (ctx.Err() == nil || conn.socket.silent.Load() > 1) {
 			conn.retire()
 		}
-		select {
-		case <-time.After(retryPause):
-		case <-ctx.Done():
-		}
 	}
 	return errors.Join(ctx.Err(), err)
 }
@@ -167,15 +177,19 @@ type call struct {
 }
 
 func (c *call) attempt(ctx context.Context, conn *connection) (body []byte, err error) {
-	if c.kind.write && c.session != conn.session {
+	if c.kind.write && (c.session == nil || c.session != conn.currentSession()) {
 		if c.maybeExecuted {
 			return nil, ErrOutcomeUnknown
 		}
 		c.releaseSequence()
-		if c.sequence, err = conn.session.begin(ctx); err != nil {
+		session, err := conn.needSession(ctx)
+		if err == nil {
+			c.sequence, err = session.begin(ctx)
+		}
+		if err != nil {
 			return nil, err
 		}
-		c.session = conn.session
+		c.session = session
 	}
 	response, err := conn.call(ctx, c.request)
 	code := codeOf(err)
@@ -186,7 +200,7 @@ func (c *call) attempt(ctx context.Context, conn *connection) (body []byte, err 
 	if context.Cause(conn.alive) == errTooSlow {
 		c.patience *= 2
 	}
-	if code == ErrOutcomeUnknown { // The next HELLO opens a new session, if this one has ended.
+	if code == ErrOutcomeUnknown { // The next HELLO tells whether the session has ended.
 		c.releaseSequence()
 		err = connectionLost(errors.New("the session or the sequence is gone"))
 	}

@@ -65,11 +65,33 @@ func TestOtherRequests(t *testing.T) {
 
 func TestPublish(t *testing.T) {
 	client, ctx, key := connect(t, node)
-	value := make([]byte, 1<<20)
-	puts := []*pb.PutRequest{{Key: key, Value: value}, {Key: []byte("second"), Value: value}}
+	var puts []*pb.PutRequest
+	for i := range byte(20) { // It is larger than a batch may be.
+		puts = append(puts, &pb.PutRequest{Key: append([]byte(t.Name()), i), Value: make([]byte, 1<<20)})
+	}
 	r := must(client.Publish(ctx, &kvnodepb.PublishRequest{Puts: puts}))
-	if r.Applied != 2 || r.FirstRevision != r.LastRevision {
+	if r.Applied != 20 || r.FirstRevision != r.LastRevision {
 		t.Fatal(r)
+	}
+	must(client.Put(ctx, &pb.PutRequest{Key: key}))
+	_, err := client.Publish(ctx, &kvnodepb.PublishRequest{Deletes: [][]byte{key}, Revision: r.LastRevision})
+	wantError(t, err, kvnode.ErrConflict)
+}
+
+func TestCloseEndsALease(t *testing.T) {
+	client, ctx, _ := connect(t, node)
+	lease := must(client.Lease(ctx, 600))
+	client.Close()
+	<-lease.Context().Done()
+	wantError(t, context.Cause(lease.Context()), kvnode.ErrClosed)
+}
+
+func TestReadsOpenNoSession(t *testing.T) {
+	client, ctx, key := connect(t, node)
+	read := &pb.RequestOp{Request: &pb.RequestOp_RequestRange{RequestRange: kvnode.Prefix(string(key))}}
+	must(client.Txn(ctx, &pb.TxnRequest{Success: []*pb.RequestOp{read}}))
+	if client.HasSession() {
+		t.Fatal("a transaction without writes has opened a session")
 	}
 }
 

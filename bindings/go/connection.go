@@ -7,6 +7,10 @@ import (
 	"sync"
 	"sync/atomic"
 	"time"
+
+	"google.golang.org/protobuf/proto"
+
+	"kvnode/kvnodepb"
 )
 
 const (
@@ -23,13 +27,16 @@ var errTooSlow = errors.New("the member did not respond in time")
 // A connection matches responses to requests, and keeps within the credit. It resends nothing.
 type connection struct {
 	socket  *socket
-	session *session
+	hello   *kvnodepb.Hello // opens a session, when the first write needs one
+	opened  chan struct{}   // closed once there is a session
 	alive   context.Context
 	end     context.CancelCauseFunc
 	retired atomic.Bool
 	wake    signal // there may be something to send
 
 	mutex              sync.Mutex
+	session            *session // nil until it is resumed or opened
+	opening            bool     // a HELLO is waiting for its response
 	lastID             uint32
 	pending            map[uint32]*exchange
 	waiting            []*exchange // requests that have not been sent
@@ -58,16 +65,22 @@ func (s signal) notify() {
 }
 
 // newConnection takes over the socket. Its goroutines end with ctx at the latest.
-func newConnection(ctx context.Context, group *sync.WaitGroup, s *socket, in *session) *connection {
+func newConnection(
+	ctx context.Context, group *sync.WaitGroup, s *socket, resumed *session, hello *kvnodepb.Hello,
+) *connection {
 	c := &connection{
-		socket: s, session: in, wake: make(signal, 1),
+		socket: s, session: resumed, hello: hello, opened: make(chan struct{}), wake: make(signal, 1),
 		pending: map[uint32]*exchange{}, credit: s.limits.CreditBytes,
 	}
 	c.alive, c.end = context.WithCancelCause(ctx)
 	group.Go(func() { c.end(c.readLoop()) })
 	group.Go(func() { c.end(c.writeLoop()) })
 	group.Go(func() { c.end(c.heartbeatLoop()) })
-	group.Go(func() { <-c.alive.Done(); s.close() })
+	group.Go(func() {
+		<-c.alive.Done()
+		id, _ := c.currentSession().header()
+		s.close(id)
+	})
 	return c
 }
 
@@ -80,15 +93,54 @@ func (c *connection) retire() {
 	c.retired.Store(true)
 }
 
+func (c *connection) currentSession() *session {
+	c.mutex.Lock()
+	defer c.mutex.Unlock()
+	return c.session
+}
+
+// needSession returns the session, and opens one if necessary. Reads and streams continue meanwhile.
+func (c *connection) needSession(ctx context.Context) (*session, error) {
+	c.mutex.Lock()
+	s := c.session
+	if s == nil && !c.opening {
+		c.opening = true
+		payload, _ := proto.Marshal(c.hello) // The first HELLO had the same strings.
+		c.control = append(c.control, message{opcode: opHello, payload: payload})
+		c.wake.notify()
+	}
+	c.mutex.Unlock()
+	if s != nil {
+		return s, nil
+	}
+	select {
+	case <-c.opened:
+		return c.currentSession(), nil
+	case <-ctx.Done():
+		return nil, ErrTimeout
+	case <-c.alive.Done():
+		if cause := context.Cause(c.alive); codeOf(cause) != 0 {
+			return nil, cause
+		}
+		return nil, connectionLost(context.Cause(c.alive))
+	}
+}
+
+func (c *connection) onHelloOk(payload []byte) error {
+	var limits kvnodepb.HelloOk
+	if proto.Unmarshal(payload, &limits) != nil || !c.opening || limits.Session == 0 {
+		return errMalformed
+	}
+	if c.usable() { // Otherwise the next connection may have started without this session.
+		c.session, c.opening = newSession(limits.Session, limits.Window), false
+		c.credit = limits.CreditBytes
+		close(c.opened)
+	}
+	return nil
+}
+
 // call makes one attempt at a request.
 func (c *connection) call(ctx context.Context, r request) (response, error) {
-	limit := c.socket.limits.MaxRequestBytes
-	if r.kind.batch {
-		limit = c.socket.limits.MaxBatchBytes
-	}
-	if uint64(len(r.body)) > limit {
-		return response{}, ErrRequestTooLarge
-	}
 	return c.next(ctx, c.start(r))
 }
 
@@ -170,7 +222,7 @@ func (c *connection) onHeartbeat() error {
 	if c.timed == nil && c.retired.Load() {
 		return errors.New("the client left this member")
 	}
-	if len(c.pending) == 0 {
+	if len(c.pending) == 0 && !c.opening {
 		return nil
 	}
 	limit := silentHeartbeats
@@ -226,10 +278,16 @@ func (c *connection) writeLoop() error {
 func (c *connection) takeOutgoing() []message {
 	c.mutex.Lock()
 	defer c.mutex.Unlock()
-	m := message{opcode: opRequests, session: c.session.id, lowestOpen: c.session.lowestOpen()}
+	m := message{opcode: opRequests}
+	m.session, m.lowestOpen = c.session.header()
 	for len(c.waiting) > 0 && len(m.payload) < messageBytes {
 		e := c.waiting[0]
 		cost := uint64(requestItemBytes + len(e.body))
+		if cost > c.credit { // It would end the connection. The gateway checks the lower limits.
+			c.waiting = c.waiting[1:]
+			c.deliver(response{id: e.id, code: ErrRequestTooLarge})
+			continue
+		}
 		if c.creditUsed+cost > c.credit {
 			break
 		}
@@ -264,6 +322,8 @@ func (c *connection) handle(m message) error {
 	defer c.mutex.Unlock()
 	defer c.wake.notify()
 	switch m.opcode {
+	case opHelloOk:
+		return c.onHelloOk(m.payload)
 	case opLeaving:
 		c.retire()
 	case opPong:

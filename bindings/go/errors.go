@@ -31,15 +31,21 @@ const (
 	ErrUnhealthy        Code = 39
 	ErrNotLeader        Code = 41
 	ErrLeaderChanged    Code = 42
+	ErrTransferTimeout  Code = 44
 	ErrNotForLearner    Code = 45
 	ErrQuarantined      Code = 46
 	ErrUserEmpty        Code = 50
 	ErrAuthFailed       Code = 55
 	ErrInvalidAuthToken Code = 60
+	ErrTooMuchWork      Code = 66
+	ErrConflict         Code = 67
 )
 
-// ErrClosed is returned by calls on a closed Client.
-var ErrClosed = errors.New("kvnode: the client is closed")
+// ErrClosed is returned by calls on a closed Client, and ends a Lease that was closed.
+var ErrClosed = errors.New("kvnode: the client or the lease is closed")
+
+// ErrLeaseExpired ends a Lease for which no renewal was confirmed within its TTL.
+var ErrLeaseExpired = errors.New("kvnode: the lease was not renewed in time, and may have expired")
 
 // ErrStoreReplaced ends a watch when the endpoints serve another cluster, or an older state.
 var ErrStoreReplaced = errors.New("kvnode: the store was replaced or restored")
@@ -84,11 +90,14 @@ var codes = map[Code]struct {
 	ErrUnhealthy:        {text: "the cluster is unhealthy", retry: true},
 	ErrNotLeader:        {text: "the member is not the leader", retry: true},
 	ErrLeaderChanged:    {text: "the leader has changed", retry: true, maybe: true},
+	ErrTransferTimeout:  {text: "the change of leader timed out", retry: true, maybe: true},
 	ErrNotForLearner:    {text: "the member is a learner", retry: true},
 	ErrQuarantined:      {text: "the member is quarantined", retry: true},
 	ErrUserEmpty:        {text: "the cluster requires a user and a password"},
 	ErrAuthFailed:       {text: "the user or the password is wrong"},
 	ErrInvalidAuthToken: {text: "the login has expired", retry: true},
+	ErrTooMuchWork:      {text: "the request reads or writes too much data: split it"},
+	ErrConflict:         {text: "the compared keys have changed: compare again"},
 }
 
 func (c Code) Error() string {

@@ -37,8 +37,8 @@ const (
 
 // A kind is a row of the protocol's table of requests.
 type kind struct {
-	number       byte
-	write, batch bool
+	number byte
+	write  bool
 }
 
 var (
@@ -46,9 +46,10 @@ var (
 	kindRange          = kind{number: 2}
 	kindDeleteRange    = kind{number: 3, write: true}
 	kindTxn            = kind{number: 4, write: true}
+	kindReadOnlyTxn    = kind{number: 4}
 	kindCompact        = kind{number: 5, write: true}
-	kindPutBatch       = kind{number: 6, write: true, batch: true}
-	kindPublish        = kind{number: 7, write: true, batch: true}
+	kindPutBatch       = kind{number: 6, write: true}
+	kindPublish        = kind{number: 7, write: true}
 	kindSessionClose   = kind{number: 17}
 	kindLeaseGrant     = kind{number: 19, write: true}
 	kindLeaseRevoke    = kind{number: 20, write: true}

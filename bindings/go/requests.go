@@ -1,7 +1,9 @@
 package kvnode
 
 import (
+	"cmp"
 	"context"
+	"slices"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 
@@ -13,7 +15,7 @@ func (c *Client) Put(ctx context.Context, r *pb.PutRequest) (*pb.PutResponse, er
 	return do(ctx, c, kindPut, r, new(pb.PutResponse))
 }
 
-// Range reads a key or a range of keys.
+// Range reads a key or a range of keys. A Serializable read needs no quorum, and may be stale.
 func (c *Client) Range(ctx context.Context, r *pb.RangeRequest) (*pb.RangeResponse, error) {
 	return do(ctx, c, kindRange, r, new(pb.RangeResponse))
 }
@@ -23,9 +25,18 @@ func (c *Client) DeleteRange(ctx context.Context, r *pb.DeleteRangeRequest) (*pb
 	return do(ctx, c, kindDeleteRange, r, new(pb.DeleteRangeResponse))
 }
 
-// Txn runs a transaction.
+// Txn runs a transaction. One without puts and deletes is a read.
 func (c *Client) Txn(ctx context.Context, r *pb.TxnRequest) (*pb.TxnResponse, error) {
+	if !writes(r) {
+		return do(ctx, c, kindReadOnlyTxn, r, new(pb.TxnResponse))
+	}
 	return do(ctx, c, kindTxn, r, new(pb.TxnResponse))
+}
+
+func writes(r *pb.TxnRequest) bool {
+	return slices.ContainsFunc(slices.Concat(r.GetSuccess(), r.GetFailure()), func(op *pb.RequestOp) bool {
+		return op.GetRequestPut() != nil || op.GetRequestDeleteRange() != nil || writes(op.GetRequestTxn())
+	})
 }
 
 // Compact discards the history before a revision.
@@ -39,11 +50,12 @@ func (c *Client) PutBatch(ctx context.Context, r *kvnodepb.PutBatch) (*kvnodepb.
 }
 
 // Publish applies many puts and deletes at one revision, or none of them.
+// It returns ErrConflict if a compared key has changed since the request's Revision.
 func (c *Client) Publish(ctx context.Context, r *kvnodepb.PublishRequest) (*kvnodepb.BatchResponse, error) {
 	return do(ctx, c, kindPublish, r, new(kvnodepb.BatchResponse))
 }
 
-// LeaseGrant creates a lease. Its TTL is in seconds.
+// LeaseGrant creates a lease. Its TTL is in seconds. Use Lease for one that renews itself.
 func (c *Client) LeaseGrant(ctx context.Context, r *pb.LeaseGrantRequest) (*pb.LeaseGrantResponse, error) {
 	return do(ctx, c, kindLeaseGrant, r, new(pb.LeaseGrantResponse))
 }
@@ -56,6 +68,11 @@ func (c *Client) LeaseRevoke(ctx context.Context, r *pb.LeaseRevokeRequest) (*pb
 // LeaseKeepAlive renews a lease once. A TTL of 0 in the response means that it is gone.
 func (c *Client) LeaseKeepAlive(ctx context.Context, r *pb.LeaseKeepAliveRequest) (*pb.LeaseKeepAliveResponse, error) {
 	return do(ctx, c, kindLeaseKeepAlive, r, new(pb.LeaseKeepAliveResponse))
+}
+
+// Prefix returns the request that reads every key with the prefix. An empty prefix selects all keys.
+func Prefix(prefix string) *pb.RangeRequest {
+	return &pb.RangeRequest{Key: []byte(cmp.Or(prefix, "\x00")), RangeEnd: PrefixEnd([]byte(prefix))}
 }
 
 // PrefixEnd returns the RangeEnd that selects every key with the prefix.

@@ -46,8 +46,12 @@ func (s *session) finish(sequence uint64) {
 	}
 }
 
-func (s *session) lowestOpen() uint64 {
+// header returns the session's fields of a message. Both are 0 without a session.
+func (s *session) header() (id, lowestOpen uint64) {
+	if s == nil {
+		return 0, 0
+	}
 	s.mutex.Lock()
 	defer s.mutex.Unlock()
-	return s.lowest
+	return s.id, s.lowest
 }

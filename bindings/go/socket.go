@@ -120,8 +120,8 @@ func (s *socket) heartbeat() time.Duration {
 }
 
 // close sends GOODBYE, unless the gateway has stopped reading.
-func (s *socket) close() {
+func (s *socket) close(session uint64) {
 	s.tcp.SetWriteDeadline(time.Now().Add(100 * time.Millisecond))
-	s.send(message{opcode: opGoodbye, session: s.limits.Session})
+	s.send(message{opcode: opGoodbye, session: session})
 	s.tcp.Close()
 }

@@ -57,12 +57,8 @@ func (w *watch) follow(ctx context.Context, conn *connection) error {
 			return err
 		case r.CompactRevision != 0:
 			return fmt.Errorf("%w (the oldest is %d)", ErrCompacted, r.CompactRevision)
-		case strings.HasSuffix(r.CancelReason, "invalid auth token"):
-			return ErrInvalidAuthToken
-		case strings.HasSuffix(r.CancelReason, "user name is empty"):
-			return ErrUserEmpty
 		case r.Canceled:
-			return fmt.Errorf("kvnode: the member cancelled the watch: %s", r.CancelReason)
+			return cancellation(r.CancelReason)
 		case len(r.Events) > 0:
 			w.create.StartRevision = r.Events[len(r.Events)-1].GetKv().GetModRevision() + 1
 		case !r.Created || w.create.StartRevision == 0:
@@ -74,6 +70,26 @@ func (w *watch) follow(ctx context.Context, conn *connection) error {
 		}
 		w.created = true
 	}
+}
+
+// cancelReasons maps the end of a CancelReason to its code.
+var cancelReasons = map[string]Code{
+	"required revision has been compacted": ErrCompacted,
+	"too many requests":                    ErrTooManyRequests,
+	"corrupt cluster":                      ErrCorrupt,
+	"revision of auth store is old":        ErrAuthOldRevision,
+	"permission denied":                    ErrPermissionDenied,
+	"user name is empty":                   ErrUserEmpty,
+	"invalid auth token":                   ErrInvalidAuthToken,
+}
+
+func cancellation(reason string) error {
+	for end, code := range cancelReasons {
+		if strings.HasSuffix(reason, end) {
+			return code
+		}
+	}
+	return fmt.Errorf("kvnode: the member cancelled the watch: %s", reason)
 }
 
 // checkStore returns ErrStoreReplaced if the member has another history than the watch has seen.

@@ -3,15 +3,13 @@
 //
 //     node demonstration.js tcp://127.0.0.1:2382 tcp://127.0.0.1:12382 tcp://127.0.0.1:22382
 
-import { Client } from 'kvnode';
+import { Client, prefixEnd } from 'kvnode';
 
 const client = new Client(process.argv.slice(2), { timeout: 60_000 });
 let stopped = false;
 process.once('SIGINT', () => { stopped = true; });
 
-// '0' is the character after '/': this range has all keys that begin with the folder's name.
-const folder = `numbers-${Date.now()}`;
-const first = `${folder}/`, end = `${folder}0`;
+const first = `numbers-${Date.now()}/`;
 
 let written = 0;
 async function write() {
@@ -30,13 +28,12 @@ async function read(watch) {
   }
 }
 
-const reading = read(await client.watch(first, end));
+const reading = read(await client.watch(first, prefixEnd(first)));
 await Promise.all(Array.from({ length: 20 }, write));
 await client.put(`${first}last`, '');
 await reading;
 
-const range = { key: Buffer.from(first), range_end: Buffer.from(end) };
-const { kvs } = await client.request('RANGE', range);
+const { kvs } = await client.list(first);
 await client.close();
 
 const different = new Set(seen).size;

@@ -180,7 +180,7 @@ def node(source: Path = HERE / "node") -> Path:
     def make(folder: Path) -> None:
         for name in ("package.json", "package-lock.json"):
             shutil.copy(source / name, folder)
-        fetch([npm, "ci", "--omit=dev", "--no-audit", "--no-fund", "--ignore-scripts"], folder)
+        fetch([npm, "ci", "--no-audit", "--no-fund", "--ignore-scripts"], folder)
 
     return cached(source.name, source, version, make, ("package.json", "package-lock.json"))
 

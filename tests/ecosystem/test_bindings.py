@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import os
+import re
 import signal
 import sys
 from pathlib import Path
@@ -11,6 +12,7 @@ from pathlib import Path
 import pytest
 import zmq
 
+from kvnode import Client
 from kvnode.base.ports import DEFAULT_ENDPOINT
 from kvnode.cli.main import run
 from tests.ecosystem import programs
@@ -29,15 +31,17 @@ def assert_conforms(*adapter: object) -> None:
     assert run(["conformance", "--", *map(str, adapter)]) == 0
 
 
+@pytest.mark.clients(seconds=120)
 def test_python_conforms() -> None:
     assert_conforms(sys.executable, ROOT / "examples" / "conformance_adapter.py")
 
 
+@pytest.mark.clients(seconds=120)
 def test_javascript_conforms(javascript: Path) -> None:
     assert_conforms("node", javascript / "tools" / "adapter.js")
 
 
-@pytest.mark.clients(seconds=120)
+@pytest.mark.clients(seconds=180)
 def test_go_conforms(tmp_path: Path) -> None:
     assert_conforms(need(programs.go_binding, "./internal/adapter", tmp_path))
 
@@ -62,22 +66,63 @@ def test_javascript_tests_with_curve(tmp_path: Path, javascript: Path) -> None:
         programs.build(["node", "--test"], javascript, {**programs.ENV, **server})
 
 
-def readme_example(language: str, endpoint: str) -> str:
-    block = (programs.BINDINGS / language / "README.md").read_text().split("```")[1]
-    return block.partition("\n")[2].replace(DEFAULT_ENDPOINT, endpoint)
+def example(page: Path, language: str, endpoint: str) -> str:
+    block = page.read_text().partition(f"```{language}\n")[2].partition("```")[0]
+    return block.replace(DEFAULT_ENDPOINT, endpoint)
+
+
+def test_javascript_types(javascript: Path) -> None:
+    service = example(javascript / "README.md", "js", DEFAULT_ENDPOINT)
+    (javascript / "types" / "service.ts").write_text(service)
+    programs.build(["node", "node_modules/typescript/bin/tsc"], javascript)
+
+
+def test_main_readme(tmp_path: Path, javascript: Path) -> None:
+    """Follows the example's first line, in a folder where nothing is installed or built."""
+    (javascript / "node_modules").unlink()
+    (javascript / "src" / "schemas.json").unlink()
+    with Node(tmp_path / "data") as node, Client(node.endpoint, timeout=60) as client:
+        program = example(ROOT / "README.md", "js", node.endpoint)
+        steps = re.match(r"// Save as (\S+), and run there: (.+)", program)
+        assert steps
+        (tmp_path / steps[1]).write_text(program)
+        programs.build(["sh", "-c", steps[2]], (tmp_path / steps[1]).parent)
+        assert client.get("shop/currency").value == b"EUR"
+
+
+def assert_serves(node: Node, *command: str) -> None:
+    """Runs a README's service twice. SIGTERM ends the first run, and a lost lease the second."""
+    with Client(node.endpoint, timeout=60) as client:
+        for revoked in False, True:
+            client.put("shop/currency", "EUR")
+            service = Server(list(command), lambda line: "shop/currency = EUR" in line)
+            service.start()
+            try:
+                lease = client.get("services/shop/1").lease
+                client.put("shop/currency", "CHF")
+                service.wait_line("PUT shop/currency = CHF")
+                if revoked:
+                    client.revoke(lease)
+                else:
+                    os.kill(service.pid, signal.SIGTERM)
+                assert bool(service.wait_end()) == revoked, "\n".join(service.tail)
+            finally:
+                service.kill()
+            assert client.get("services/shop/1") is None
 
 
 def test_javascript_readme(tmp_path: Path, javascript: Path) -> None:
     with Node(tmp_path / "data") as node:
-        (javascript / "example.js").write_text(readme_example("javascript", node.endpoint))
-        assert programs.build(["node", "example.js"], javascript) == "shop/currency = EUR\n"
+        service = javascript / "service.js"
+        service.write_text(example(javascript / "README.md", "js", node.endpoint))
+        assert_serves(node, "node", str(service))
 
 
 def test_go_readme(tmp_path: Path) -> None:
     with Node(tmp_path / "data") as node:
-        (tmp_path / "main.go").write_text(readme_example("go", node.endpoint))
-        program = need(programs.go_binding, str(tmp_path / "main.go"), tmp_path)
-        assert programs.build([str(program)], tmp_path) == "shop/currency = EUR\n"
+        source = tmp_path / "main.go"
+        source.write_text(example(programs.BINDINGS / "go" / "README.md", "go", node.endpoint))
+        assert_serves(node, str(need(programs.go_binding, str(source), tmp_path)))
 
 
 def wait_for_progress(program: Server) -> None:

@@ -504,7 +504,9 @@ type PublishRequest struct {
 	Revision int64    `protobuf:"varint,3,opt,name=revision,proto3" json:"revision,omitempty"`
 	Guards   []*Guard `protobuf:"bytes,4,rep,name=guards,proto3" json:"guards,omitempty"`
 	// Guards over a range ignore the keys that match one of these.
-	Excluded      []*KeyPattern `protobuf:"bytes,5,rep,name=excluded,proto3" json:"excluded,omitempty"`
+	Excluded []*KeyPattern `protobuf:"bytes,5,rep,name=excluded,proto3" json:"excluded,omitempty"`
+	// Why the change is made, in at most 1,024 bytes. It becomes part of the revision's stamp.
+	Message       string `protobuf:"bytes,6,opt,name=message,proto3" json:"message,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -572,6 +574,13 @@ func (x *PublishRequest) GetExcluded() []*KeyPattern {
 		return x.Excluded
 	}
 	return nil
+}
+
+func (x *PublishRequest) GetMessage() string {
+	if x != nil {
+		return x.Message
+	}
+	return ""
 }
 
 // Holds if it covers exactly count keys, and none was modified after the request's revision.
@@ -690,6 +699,103 @@ func (x *KeyPattern) GetParts() [][]byte {
 	return nil
 }
 
+type RevisionAtRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Unix time.
+	TimeMs        int64 `protobuf:"varint,1,opt,name=time_ms,json=timeMs,proto3" json:"time_ms,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *RevisionAtRequest) Reset() {
+	*x = RevisionAtRequest{}
+	mi := &file_kvnode_proto_kvnodepb_proto_msgTypes[9]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *RevisionAtRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*RevisionAtRequest) ProtoMessage() {}
+
+func (x *RevisionAtRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_kvnode_proto_kvnodepb_proto_msgTypes[9]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use RevisionAtRequest.ProtoReflect.Descriptor instead.
+func (*RevisionAtRequest) Descriptor() ([]byte, []int) {
+	return file_kvnode_proto_kvnodepb_proto_rawDescGZIP(), []int{9}
+}
+
+func (x *RevisionAtRequest) GetTimeMs() int64 {
+	if x != nil {
+		return x.TimeMs
+	}
+	return 0
+}
+
+type RevisionAtResponse struct {
+	state         protoimpl.MessageState       `protogen:"open.v1"`
+	Header        *etcdserverpb.ResponseHeader `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
+	Revision      int64                        `protobuf:"varint,2,opt,name=revision,proto3" json:"revision,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *RevisionAtResponse) Reset() {
+	*x = RevisionAtResponse{}
+	mi := &file_kvnode_proto_kvnodepb_proto_msgTypes[10]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *RevisionAtResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*RevisionAtResponse) ProtoMessage() {}
+
+func (x *RevisionAtResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_kvnode_proto_kvnodepb_proto_msgTypes[10]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use RevisionAtResponse.ProtoReflect.Descriptor instead.
+func (*RevisionAtResponse) Descriptor() ([]byte, []int) {
+	return file_kvnode_proto_kvnodepb_proto_rawDescGZIP(), []int{10}
+}
+
+func (x *RevisionAtResponse) GetHeader() *etcdserverpb.ResponseHeader {
+	if x != nil {
+		return x.Header
+	}
+	return nil
+}
+
+func (x *RevisionAtResponse) GetRevision() int64 {
+	if x != nil {
+		return x.Revision
+	}
+	return 0
+}
+
 // etcdserverpb.Member plus the member's native addresses, which etcd clients skip as unknown.
 type Member struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -705,7 +811,7 @@ type Member struct {
 
 func (x *Member) Reset() {
 	*x = Member{}
-	mi := &file_kvnode_proto_kvnodepb_proto_msgTypes[9]
+	mi := &file_kvnode_proto_kvnodepb_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -717,7 +823,7 @@ func (x *Member) String() string {
 func (*Member) ProtoMessage() {}
 
 func (x *Member) ProtoReflect() protoreflect.Message {
-	mi := &file_kvnode_proto_kvnodepb_proto_msgTypes[9]
+	mi := &file_kvnode_proto_kvnodepb_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -730,7 +836,7 @@ func (x *Member) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Member.ProtoReflect.Descriptor instead.
 func (*Member) Descriptor() ([]byte, []int) {
-	return file_kvnode_proto_kvnodepb_proto_rawDescGZIP(), []int{9}
+	return file_kvnode_proto_kvnodepb_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *Member) GetID() uint64 {
@@ -786,7 +892,7 @@ type MemberListResponse struct {
 
 func (x *MemberListResponse) Reset() {
 	*x = MemberListResponse{}
-	mi := &file_kvnode_proto_kvnodepb_proto_msgTypes[10]
+	mi := &file_kvnode_proto_kvnodepb_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -798,7 +904,7 @@ func (x *MemberListResponse) String() string {
 func (*MemberListResponse) ProtoMessage() {}
 
 func (x *MemberListResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvnode_proto_kvnodepb_proto_msgTypes[10]
+	mi := &file_kvnode_proto_kvnodepb_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -811,7 +917,7 @@ func (x *MemberListResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MemberListResponse.ProtoReflect.Descriptor instead.
 func (*MemberListResponse) Descriptor() ([]byte, []int) {
-	return file_kvnode_proto_kvnodepb_proto_rawDescGZIP(), []int{10}
+	return file_kvnode_proto_kvnodepb_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *MemberListResponse) GetHeader() *etcdserverpb.ResponseHeader {
@@ -838,7 +944,7 @@ type RecordBackupRequest struct {
 
 func (x *RecordBackupRequest) Reset() {
 	*x = RecordBackupRequest{}
-	mi := &file_kvnode_proto_kvnodepb_proto_msgTypes[11]
+	mi := &file_kvnode_proto_kvnodepb_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -850,7 +956,7 @@ func (x *RecordBackupRequest) String() string {
 func (*RecordBackupRequest) ProtoMessage() {}
 
 func (x *RecordBackupRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvnode_proto_kvnodepb_proto_msgTypes[11]
+	mi := &file_kvnode_proto_kvnodepb_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -863,7 +969,7 @@ func (x *RecordBackupRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RecordBackupRequest.ProtoReflect.Descriptor instead.
 func (*RecordBackupRequest) Descriptor() ([]byte, []int) {
-	return file_kvnode_proto_kvnodepb_proto_rawDescGZIP(), []int{11}
+	return file_kvnode_proto_kvnodepb_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *RecordBackupRequest) GetAgeSeconds() uint64 {
@@ -882,7 +988,7 @@ type RecordBackupResponse struct {
 
 func (x *RecordBackupResponse) Reset() {
 	*x = RecordBackupResponse{}
-	mi := &file_kvnode_proto_kvnodepb_proto_msgTypes[12]
+	mi := &file_kvnode_proto_kvnodepb_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -894,7 +1000,7 @@ func (x *RecordBackupResponse) String() string {
 func (*RecordBackupResponse) ProtoMessage() {}
 
 func (x *RecordBackupResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvnode_proto_kvnodepb_proto_msgTypes[12]
+	mi := &file_kvnode_proto_kvnodepb_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -907,7 +1013,7 @@ func (x *RecordBackupResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RecordBackupResponse.ProtoReflect.Descriptor instead.
 func (*RecordBackupResponse) Descriptor() ([]byte, []int) {
-	return file_kvnode_proto_kvnodepb_proto_rawDescGZIP(), []int{12}
+	return file_kvnode_proto_kvnodepb_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *RecordBackupResponse) GetHeader() *etcdserverpb.ResponseHeader {
@@ -928,7 +1034,7 @@ type EndSessionsRequest struct {
 
 func (x *EndSessionsRequest) Reset() {
 	*x = EndSessionsRequest{}
-	mi := &file_kvnode_proto_kvnodepb_proto_msgTypes[13]
+	mi := &file_kvnode_proto_kvnodepb_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -940,7 +1046,7 @@ func (x *EndSessionsRequest) String() string {
 func (*EndSessionsRequest) ProtoMessage() {}
 
 func (x *EndSessionsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvnode_proto_kvnodepb_proto_msgTypes[13]
+	mi := &file_kvnode_proto_kvnodepb_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -953,7 +1059,7 @@ func (x *EndSessionsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EndSessionsRequest.ProtoReflect.Descriptor instead.
 func (*EndSessionsRequest) Descriptor() ([]byte, []int) {
-	return file_kvnode_proto_kvnodepb_proto_rawDescGZIP(), []int{13}
+	return file_kvnode_proto_kvnodepb_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *EndSessionsRequest) GetUser() string {
@@ -980,7 +1086,7 @@ type EndSessionsResponse struct {
 
 func (x *EndSessionsResponse) Reset() {
 	*x = EndSessionsResponse{}
-	mi := &file_kvnode_proto_kvnodepb_proto_msgTypes[14]
+	mi := &file_kvnode_proto_kvnodepb_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -992,7 +1098,7 @@ func (x *EndSessionsResponse) String() string {
 func (*EndSessionsResponse) ProtoMessage() {}
 
 func (x *EndSessionsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvnode_proto_kvnodepb_proto_msgTypes[14]
+	mi := &file_kvnode_proto_kvnodepb_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1005,7 +1111,7 @@ func (x *EndSessionsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EndSessionsResponse.ProtoReflect.Descriptor instead.
 func (*EndSessionsResponse) Descriptor() ([]byte, []int) {
-	return file_kvnode_proto_kvnodepb_proto_rawDescGZIP(), []int{14}
+	return file_kvnode_proto_kvnodepb_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *EndSessionsResponse) GetHeader() *etcdserverpb.ResponseHeader {
@@ -1035,7 +1141,7 @@ type SessionOpen struct {
 
 func (x *SessionOpen) Reset() {
 	*x = SessionOpen{}
-	mi := &file_kvnode_proto_kvnodepb_proto_msgTypes[15]
+	mi := &file_kvnode_proto_kvnodepb_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1047,7 +1153,7 @@ func (x *SessionOpen) String() string {
 func (*SessionOpen) ProtoMessage() {}
 
 func (x *SessionOpen) ProtoReflect() protoreflect.Message {
-	mi := &file_kvnode_proto_kvnodepb_proto_msgTypes[15]
+	mi := &file_kvnode_proto_kvnodepb_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1060,7 +1166,7 @@ func (x *SessionOpen) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SessionOpen.ProtoReflect.Descriptor instead.
 func (*SessionOpen) Descriptor() ([]byte, []int) {
-	return file_kvnode_proto_kvnodepb_proto_rawDescGZIP(), []int{15}
+	return file_kvnode_proto_kvnodepb_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *SessionOpen) GetSession() uint64 {
@@ -1093,7 +1199,7 @@ type SessionClose struct {
 
 func (x *SessionClose) Reset() {
 	*x = SessionClose{}
-	mi := &file_kvnode_proto_kvnodepb_proto_msgTypes[16]
+	mi := &file_kvnode_proto_kvnodepb_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1105,7 +1211,7 @@ func (x *SessionClose) String() string {
 func (*SessionClose) ProtoMessage() {}
 
 func (x *SessionClose) ProtoReflect() protoreflect.Message {
-	mi := &file_kvnode_proto_kvnodepb_proto_msgTypes[16]
+	mi := &file_kvnode_proto_kvnodepb_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1118,7 +1224,7 @@ func (x *SessionClose) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SessionClose.ProtoReflect.Descriptor instead.
 func (*SessionClose) Descriptor() ([]byte, []int) {
-	return file_kvnode_proto_kvnodepb_proto_rawDescGZIP(), []int{16}
+	return file_kvnode_proto_kvnodepb_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *SessionClose) GetSession() uint64 {
@@ -1142,7 +1248,7 @@ type Token struct {
 
 func (x *Token) Reset() {
 	*x = Token{}
-	mi := &file_kvnode_proto_kvnodepb_proto_msgTypes[17]
+	mi := &file_kvnode_proto_kvnodepb_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1154,7 +1260,7 @@ func (x *Token) String() string {
 func (*Token) ProtoMessage() {}
 
 func (x *Token) ProtoReflect() protoreflect.Message {
-	mi := &file_kvnode_proto_kvnodepb_proto_msgTypes[17]
+	mi := &file_kvnode_proto_kvnodepb_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1167,7 +1273,7 @@ func (x *Token) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Token.ProtoReflect.Descriptor instead.
 func (*Token) Descriptor() ([]byte, []int) {
-	return file_kvnode_proto_kvnodepb_proto_rawDescGZIP(), []int{17}
+	return file_kvnode_proto_kvnodepb_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *Token) GetSha256() []byte {
@@ -1210,7 +1316,7 @@ type TokenChanges struct {
 
 func (x *TokenChanges) Reset() {
 	*x = TokenChanges{}
-	mi := &file_kvnode_proto_kvnodepb_proto_msgTypes[18]
+	mi := &file_kvnode_proto_kvnodepb_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1222,7 +1328,7 @@ func (x *TokenChanges) String() string {
 func (*TokenChanges) ProtoMessage() {}
 
 func (x *TokenChanges) ProtoReflect() protoreflect.Message {
-	mi := &file_kvnode_proto_kvnodepb_proto_msgTypes[18]
+	mi := &file_kvnode_proto_kvnodepb_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1235,7 +1341,7 @@ func (x *TokenChanges) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TokenChanges.ProtoReflect.Descriptor instead.
 func (*TokenChanges) Descriptor() ([]byte, []int) {
-	return file_kvnode_proto_kvnodepb_proto_rawDescGZIP(), []int{18}
+	return file_kvnode_proto_kvnodepb_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *TokenChanges) GetGiven() []*Token {
@@ -1304,13 +1410,14 @@ const file_kvnode_proto_kvnodepb_proto_rawDesc = "" +
 	"\arefused\x18\x02 \x03(\v2\x11.kvnodepb.RefusalR\arefused\x12%\n" +
 	"\x0efirst_revision\x18\x03 \x01(\x03R\rfirstRevision\x12#\n" +
 	"\rlast_revision\x18\x04 \x01(\x03R\flastRevision\x12\x18\n" +
-	"\aapplied\x18\x05 \x01(\x04R\aapplied\"\xcf\x01\n" +
+	"\aapplied\x18\x05 \x01(\x04R\aapplied\"\xe9\x01\n" +
 	"\x0ePublishRequest\x12,\n" +
 	"\x04puts\x18\x01 \x03(\v2\x18.etcdserverpb.PutRequestR\x04puts\x12\x18\n" +
 	"\adeletes\x18\x02 \x03(\fR\adeletes\x12\x1a\n" +
 	"\brevision\x18\x03 \x01(\x03R\brevision\x12'\n" +
 	"\x06guards\x18\x04 \x03(\v2\x0f.kvnodepb.GuardR\x06guards\x120\n" +
-	"\bexcluded\x18\x05 \x03(\v2\x14.kvnodepb.KeyPatternR\bexcluded\"i\n" +
+	"\bexcluded\x18\x05 \x03(\v2\x14.kvnodepb.KeyPatternR\bexcluded\x12\x18\n" +
+	"\amessage\x18\x06 \x01(\tR\amessage\"i\n" +
 	"\x05Guard\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\fR\x03key\x12\x1b\n" +
 	"\trange_end\x18\x02 \x01(\fR\brangeEnd\x12\x14\n" +
@@ -1318,7 +1425,12 @@ const file_kvnode_proto_kvnodepb_proto_rawDesc = "" +
 	"\tallow_new\x18\x04 \x01(\bR\ballowNew\"\"\n" +
 	"\n" +
 	"KeyPattern\x12\x14\n" +
-	"\x05parts\x18\x01 \x03(\fR\x05parts\"\xa1\x01\n" +
+	"\x05parts\x18\x01 \x03(\fR\x05parts\",\n" +
+	"\x11RevisionAtRequest\x12\x17\n" +
+	"\atime_ms\x18\x01 \x01(\x03R\x06timeMs\"f\n" +
+	"\x12RevisionAtResponse\x124\n" +
+	"\x06header\x18\x01 \x01(\v2\x1c.etcdserverpb.ResponseHeaderR\x06header\x12\x1a\n" +
+	"\brevision\x18\x02 \x01(\x03R\brevision\"\xa1\x01\n" +
 	"\x06Member\x12\x0e\n" +
 	"\x02ID\x18\x01 \x01(\x04R\x02ID\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x1a\n" +
@@ -1360,6 +1472,9 @@ const file_kvnode_proto_kvnodepb_proto_rawDesc = "" +
 	"\x04over\x18\x03 \x03(\v2\x0f.kvnodepb.TokenR\x04over2I\n" +
 	"\tPublisher\x12<\n" +
 	"\aPublish\x12\x18.kvnodepb.PublishRequest\x1a\x17.kvnodepb.BatchResponse2R\n" +
+	"\aHistory\x12G\n" +
+	"\n" +
+	"RevisionAt\x12\x1b.kvnodepb.RevisionAtRequest\x1a\x1c.kvnodepb.RevisionAtResponse2R\n" +
 	"\aBackups\x12G\n" +
 	"\x06Record\x12\x1d.kvnodepb.RecordBackupRequest\x1a\x1e.kvnodepb.RecordBackupResponse2N\n" +
 	"\bSessions\x12B\n" +
@@ -1377,7 +1492,7 @@ func file_kvnode_proto_kvnodepb_proto_rawDescGZIP() []byte {
 	return file_kvnode_proto_kvnodepb_proto_rawDescData
 }
 
-var file_kvnode_proto_kvnodepb_proto_msgTypes = make([]protoimpl.MessageInfo, 19)
+var file_kvnode_proto_kvnodepb_proto_msgTypes = make([]protoimpl.MessageInfo, 21)
 var file_kvnode_proto_kvnodepb_proto_goTypes = []any{
 	(*Hello)(nil),                       // 0: kvnodepb.Hello
 	(*HelloOk)(nil),                     // 1: kvnodepb.HelloOk
@@ -1388,46 +1503,51 @@ var file_kvnode_proto_kvnodepb_proto_goTypes = []any{
 	(*PublishRequest)(nil),              // 6: kvnodepb.PublishRequest
 	(*Guard)(nil),                       // 7: kvnodepb.Guard
 	(*KeyPattern)(nil),                  // 8: kvnodepb.KeyPattern
-	(*Member)(nil),                      // 9: kvnodepb.Member
-	(*MemberListResponse)(nil),          // 10: kvnodepb.MemberListResponse
-	(*RecordBackupRequest)(nil),         // 11: kvnodepb.RecordBackupRequest
-	(*RecordBackupResponse)(nil),        // 12: kvnodepb.RecordBackupResponse
-	(*EndSessionsRequest)(nil),          // 13: kvnodepb.EndSessionsRequest
-	(*EndSessionsResponse)(nil),         // 14: kvnodepb.EndSessionsResponse
-	(*SessionOpen)(nil),                 // 15: kvnodepb.SessionOpen
-	(*SessionClose)(nil),                // 16: kvnodepb.SessionClose
-	(*Token)(nil),                       // 17: kvnodepb.Token
-	(*TokenChanges)(nil),                // 18: kvnodepb.TokenChanges
-	(*etcdserverpb.PutRequest)(nil),     // 19: etcdserverpb.PutRequest
-	(*etcdserverpb.TxnRequest)(nil),     // 20: etcdserverpb.TxnRequest
-	(*etcdserverpb.ResponseHeader)(nil), // 21: etcdserverpb.ResponseHeader
+	(*RevisionAtRequest)(nil),           // 9: kvnodepb.RevisionAtRequest
+	(*RevisionAtResponse)(nil),          // 10: kvnodepb.RevisionAtResponse
+	(*Member)(nil),                      // 11: kvnodepb.Member
+	(*MemberListResponse)(nil),          // 12: kvnodepb.MemberListResponse
+	(*RecordBackupRequest)(nil),         // 13: kvnodepb.RecordBackupRequest
+	(*RecordBackupResponse)(nil),        // 14: kvnodepb.RecordBackupResponse
+	(*EndSessionsRequest)(nil),          // 15: kvnodepb.EndSessionsRequest
+	(*EndSessionsResponse)(nil),         // 16: kvnodepb.EndSessionsResponse
+	(*SessionOpen)(nil),                 // 17: kvnodepb.SessionOpen
+	(*SessionClose)(nil),                // 18: kvnodepb.SessionClose
+	(*Token)(nil),                       // 19: kvnodepb.Token
+	(*TokenChanges)(nil),                // 20: kvnodepb.TokenChanges
+	(*etcdserverpb.PutRequest)(nil),     // 21: etcdserverpb.PutRequest
+	(*etcdserverpb.TxnRequest)(nil),     // 22: etcdserverpb.TxnRequest
+	(*etcdserverpb.ResponseHeader)(nil), // 23: etcdserverpb.ResponseHeader
 }
 var file_kvnode_proto_kvnodepb_proto_depIdxs = []int32{
-	19, // 0: kvnodepb.PutBatch.puts:type_name -> etcdserverpb.PutRequest
-	20, // 1: kvnodepb.TxnBatch.txns:type_name -> etcdserverpb.TxnRequest
-	21, // 2: kvnodepb.BatchResponse.header:type_name -> etcdserverpb.ResponseHeader
+	21, // 0: kvnodepb.PutBatch.puts:type_name -> etcdserverpb.PutRequest
+	22, // 1: kvnodepb.TxnBatch.txns:type_name -> etcdserverpb.TxnRequest
+	23, // 2: kvnodepb.BatchResponse.header:type_name -> etcdserverpb.ResponseHeader
 	4,  // 3: kvnodepb.BatchResponse.refused:type_name -> kvnodepb.Refusal
-	19, // 4: kvnodepb.PublishRequest.puts:type_name -> etcdserverpb.PutRequest
+	21, // 4: kvnodepb.PublishRequest.puts:type_name -> etcdserverpb.PutRequest
 	7,  // 5: kvnodepb.PublishRequest.guards:type_name -> kvnodepb.Guard
 	8,  // 6: kvnodepb.PublishRequest.excluded:type_name -> kvnodepb.KeyPattern
-	21, // 7: kvnodepb.MemberListResponse.header:type_name -> etcdserverpb.ResponseHeader
-	9,  // 8: kvnodepb.MemberListResponse.members:type_name -> kvnodepb.Member
-	21, // 9: kvnodepb.RecordBackupResponse.header:type_name -> etcdserverpb.ResponseHeader
-	21, // 10: kvnodepb.EndSessionsResponse.header:type_name -> etcdserverpb.ResponseHeader
-	17, // 11: kvnodepb.TokenChanges.given:type_name -> kvnodepb.Token
-	17, // 12: kvnodepb.TokenChanges.used:type_name -> kvnodepb.Token
-	17, // 13: kvnodepb.TokenChanges.over:type_name -> kvnodepb.Token
-	6,  // 14: kvnodepb.Publisher.Publish:input_type -> kvnodepb.PublishRequest
-	11, // 15: kvnodepb.Backups.Record:input_type -> kvnodepb.RecordBackupRequest
-	13, // 16: kvnodepb.Sessions.End:input_type -> kvnodepb.EndSessionsRequest
-	5,  // 17: kvnodepb.Publisher.Publish:output_type -> kvnodepb.BatchResponse
-	12, // 18: kvnodepb.Backups.Record:output_type -> kvnodepb.RecordBackupResponse
-	14, // 19: kvnodepb.Sessions.End:output_type -> kvnodepb.EndSessionsResponse
-	17, // [17:20] is the sub-list for method output_type
-	14, // [14:17] is the sub-list for method input_type
-	14, // [14:14] is the sub-list for extension type_name
-	14, // [14:14] is the sub-list for extension extendee
-	0,  // [0:14] is the sub-list for field type_name
+	23, // 7: kvnodepb.RevisionAtResponse.header:type_name -> etcdserverpb.ResponseHeader
+	23, // 8: kvnodepb.MemberListResponse.header:type_name -> etcdserverpb.ResponseHeader
+	11, // 9: kvnodepb.MemberListResponse.members:type_name -> kvnodepb.Member
+	23, // 10: kvnodepb.RecordBackupResponse.header:type_name -> etcdserverpb.ResponseHeader
+	23, // 11: kvnodepb.EndSessionsResponse.header:type_name -> etcdserverpb.ResponseHeader
+	19, // 12: kvnodepb.TokenChanges.given:type_name -> kvnodepb.Token
+	19, // 13: kvnodepb.TokenChanges.used:type_name -> kvnodepb.Token
+	19, // 14: kvnodepb.TokenChanges.over:type_name -> kvnodepb.Token
+	6,  // 15: kvnodepb.Publisher.Publish:input_type -> kvnodepb.PublishRequest
+	9,  // 16: kvnodepb.History.RevisionAt:input_type -> kvnodepb.RevisionAtRequest
+	13, // 17: kvnodepb.Backups.Record:input_type -> kvnodepb.RecordBackupRequest
+	15, // 18: kvnodepb.Sessions.End:input_type -> kvnodepb.EndSessionsRequest
+	5,  // 19: kvnodepb.Publisher.Publish:output_type -> kvnodepb.BatchResponse
+	10, // 20: kvnodepb.History.RevisionAt:output_type -> kvnodepb.RevisionAtResponse
+	14, // 21: kvnodepb.Backups.Record:output_type -> kvnodepb.RecordBackupResponse
+	16, // 22: kvnodepb.Sessions.End:output_type -> kvnodepb.EndSessionsResponse
+	19, // [19:23] is the sub-list for method output_type
+	15, // [15:19] is the sub-list for method input_type
+	15, // [15:15] is the sub-list for extension type_name
+	15, // [15:15] is the sub-list for extension extendee
+	0,  // [0:15] is the sub-list for field type_name
 }
 
 func init() { file_kvnode_proto_kvnodepb_proto_init() }
@@ -1441,9 +1561,9 @@ func file_kvnode_proto_kvnodepb_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_kvnode_proto_kvnodepb_proto_rawDesc), len(file_kvnode_proto_kvnodepb_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   19,
+			NumMessages:   21,
 			NumExtensions: 0,
-			NumServices:   3,
+			NumServices:   4,
 		},
 		GoTypes:           file_kvnode_proto_kvnodepb_proto_goTypes,
 		DependencyIndexes: file_kvnode_proto_kvnodepb_proto_depIdxs,

@@ -1,82 +1,103 @@
 // A client for kvnode's native protocol, which docs/protocol.md describes.
+// client.d.ts documents the methods and their options.
 
+import { asBytes, asOptions, asPuts, asString, asTimeout, entriesOf } from './arguments.js';
+import { Code, KvnodeError } from './errors.js';
+import { Lease } from './lease.js';
 import { Link } from './link.js';
-import { KINDS, decode, encode } from './messages.js';
+import { KINDS, decode, encode, isReadOnly, prefixEnd } from './messages.js';
 import { Watch } from './watch.js';
 
 export { Code, KvnodeError, StoreReplacedError } from './errors.js';
-export { prefixEnd } from './messages.js';
+export { prefixEnd };
 
 const CLOSE_MS = 2000;
-const TIMER_MS_MAX = 2 ** 31 - 1;
+const CURVE_KEYS = ['curveServerKey', 'curvePublicKey', 'curveSecretKey'];
 
-/**
- * Keys and values are Buffers, or strings that are sent as UTF-8. Revisions and lease IDs are
- * BigInts. A request that fails is rejected with a KvnodeError.
- */
 export class Client {
   #link;
   #timeout;
+  #leases = new Set();
 
-  /**
-   * @param {string[]} endpoints The members' native URLs, as in ['tcp://127.0.0.1:2382'].
-   * @param {object} [options]
-   * @param {string} [options.user] Needed with `password` if authentication is on.
-   * @param {string} [options.password]
-   * @param {number} [options.timeout] Milliseconds for which a request is retried.
-   * @param {object} [options.curve] curveServerKey, curvePublicKey and curveSecretKey, in Z85.
-   */
-  constructor(endpoints, { user = '', password = '', timeout = 15_000, curve = {} } = {}) {
-    const isNative = endpoint => /^tcp:\/\/.+:\d+$/.test(endpoint);
+  constructor(endpoints, options = {}) {
+    const { user = '', password = '', timeout = 15_000, curve } = asOptions(
+      options, 'user', 'password', 'timeout', 'curve');
+    const isNative = endpoint => typeof endpoint === 'string' && /^tcp:\/\/.+:\d+$/.test(endpoint);
     if (!Array.isArray(endpoints) || endpoints.length === 0 || !endpoints.every(isNative)) {
       throw new TypeError("endpoints must be a list such as ['tcp://127.0.0.1:2382']");
     }
-    this.#timeout = Math.min(timeout, TIMER_MS_MAX);
-    this.#link = new Link(endpoints, { user, password }, curve);
+    if (curve !== undefined) {
+      entriesOf('curve', curve, CURVE_KEYS);
+      // With a missing key, libzmq might not encrypt. No message may show a secret.
+      if (!CURVE_KEYS.every(name => typeof curve[name] === 'string' && curve[name].length === 40)) {
+        throw new TypeError(`curve needs ${CURVE_KEYS.join(', ')}, each 40 characters of Z85`);
+      }
+    }
+    if (typeof password !== 'string') throw new TypeError('password must be a string');
+    this.#timeout = asTimeout(timeout);
+    this.#link = new Link([...endpoints], { user: asString('user', user), password }, curve);
   }
 
-  /** Writes a key. Returns the revision of the write. */
-  async put(key, value, { lease = 0n } = {}) {
-    return (await this.request('PUT', { key, value, lease })).header.revision;
+  async put(key, value, options = {}) {
+    const put = { key, value, ...asOptions(options, 'lease') };
+    return (await this.request('PUT', put)).header.revision;
   }
 
-  /** Writes [key, value] pairs in one request. Returns a BatchResponse: check its `refused`. */
-  async putBatch(pairs) {
-    const puts = Array.from(pairs, ([key, value]) => ({ key, value }));
-    return this.request('PUT_BATCH', { puts });
+  async putBatch(pairs, options = {}) {
+    return this.request('PUT_BATCH', { puts: asPuts(pairs), ...asOptions(options) });
   }
 
-  /** Reads a key. Returns its KeyValue, or undefined if it does not exist. */
-  async get(key) {
-    return (await this.request('RANGE', { key })).kvs[0];
+  async publish(pairs, options = {}) {
+    const rest = asOptions(options, 'deletes', 'revision', 'guards', 'excluded', 'message');
+    return this.request('PUBLISH', { puts: asPuts(pairs), ...rest });
   }
 
-  /** Deletes a key. Returns whether it existed. */
-  async delete(key) {
-    return (await this.request('DELETE_RANGE', { key })).deleted > 0n;
+  async get(key, options = {}) {
+    const range = { key, ...asOptions(options, 'revision', 'serializable') };
+    return (await this.request('RANGE', range)).kvs[0];
   }
 
-  /** Sends a request such as 'TXN', with the fields of its protobuf message. Returns the response. */
+  async list(prefix, options = {}) {
+    const rest = asOptions(options, 'revision', 'serializable', 'limit', 'keys_only');
+    const key = asBytes('prefix', prefix).length > 0 ? prefix : '\0'; // A read needs a key.
+    return this.request('RANGE', { key, range_end: prefixEnd(prefix), ...rest });
+  }
+
+  async delete(key, options = {}) {
+    return (await this.request('DELETE_RANGE', { key, ...asOptions(options) })).deleted > 0n;
+  }
+
   async request(name, message, timeout = this.#timeout) {
-    const kind = KINDS[name];
-    if (!kind) throw new TypeError(`${name} is not one of ${Object.keys(KINDS).join(', ')}`);
-    const body = encode(kind.request, message);
+    if (!Object.hasOwn(KINDS, name)) {
+      throw new TypeError(`${name} is not one of ${Object.keys(KINDS).join(', ')}`);
+    }
+    const body = encode(KINDS[name].request, message);
+    const kind = name === 'TXN' && isReadOnly(message) ? { ...KINDS.TXN, write: false } : KINDS[name];
     const response = await new Promise((deliver, fail) => {
-      this.#link.add({ kind, body, deliver, fail }, timeout);
+      this.#link.add({ kind, body, deliver, fail }, asTimeout(timeout));
     });
     return kind.response && decode(kind.response, response);
   }
 
-  /** Watches `key`, or the keys from `key` up to `range_end`. Returns when the watch exists. */
-  watch(key, range_end = '', start_revision = 0n) {
-    return Watch.open(this.#link, { key, range_end, start_revision }, this.#timeout);
+  async watch(key, range_end = '', start_revision = 0n, options = {}) {
+    const wanted = { key, range_end, start_revision, ...asOptions(options, 'prev_kv') };
+    return Watch.open(this.#link, wanted, this.#timeout);
   }
 
-  /** Ends the session, and all requests and watches. An open client keeps the program running. */
+  async lease(ttl, options = {}) {
+    asOptions(options);
+    const lease = await Lease.open(this, ttl);
+    this.#leases.add(lease);
+    lease.ended.then(() => this.#leases.delete(lease));
+    return lease;
+  }
+
   async close() {
     const { session } = this.#link;
     // A failure is harmless, because the cluster evicts unused sessions.
     if (session) await this.request('SESSION_CLOSE', { session }, CLOSE_MS).catch(() => {});
     this.#link.close();
+    const reason = new KvnodeError(Code.CANCELLED, 'the client was closed');
+    for (const lease of this.#leases) Lease.stop(lease, reason);
   }
 }

@@ -13,11 +13,12 @@ const SILENT_HEARTBEATS = 3, LATE_PONGS = 2, BYTES_PER_PONG = 2 << 20;
 const IDLE_HEARTBEATS = 10; // An idle connection uses only one in so many.
 
 export class Connection {
-  limits = null; // The HelloOk, once it has arrived.
+  limits = null; // The latest HelloOk.
   timedOut = false; // HELLO was not answered in time.
   #socket;
   #isBusy;
   #leaving = false;
+  #askedForSession = false;
   #credit = 0;
   #pending = new Map(); // The attempts without a response, by id, oldest first.
   #creditUsed = 0;
@@ -71,6 +72,18 @@ export class Connection {
     this.#pending.set(request.id, { request, credit: item.length, pongs: 0 });
     this.#creditUsed += item.length;
     return item;
+  }
+
+  /** Sends HELLO again to open a session. Reads and streams continue meanwhile. */
+  askForSession(hello) {
+    if (this.#askedForSession) return;
+    this.#askedForSession = true;
+    this.send(Opcode.HELLO, [encode('Hello', { ...hello, want_session: true })]);
+  }
+
+  /** Whether the request would exceed the credit even if it were the only one. */
+  isTooLarge({ body }) {
+    return body.length > this.#credit - REQUEST_HEAD_BYTES;
   }
 
   hasCreditFor({ body }) {

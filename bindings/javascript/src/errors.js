@@ -1,14 +1,18 @@
-/** The codes that a caller or this package acts on. docs/protocol.md lists them all. */
+// client.d.ts documents the codes and the errors.
+
 export const Code = Object.freeze({
   EMPTY_KEY: 1, COMPACTED: 8, NO_SPACE: 10, LEASE_NOT_FOUND: 11, REQUEST_TOO_LARGE: 14,
   TOO_MANY_REQUESTS: 15, TIMEOUT: 16, NO_LEADER: 17, STOPPED: 18, CORRUPT: 19, OUTCOME_UNKNOWN: 24,
   APPLIED: 26, AUTH_OLD_REVISION: 27, PERMISSION_DENIED: 28, UNAVAILABLE: 31, UNHEALTHY: 39,
-  NOT_LEADER: 41, LEADER_CHANGED: 42, NOT_FOR_LEARNER: 45, QUARANTINED: 46, USER_EMPTY: 50,
-  AUTH_FAILED: 55, INVALID_AUTH_TOKEN: 60, CANCELLED: 65,
+  NOT_LEADER: 41, LEADER_CHANGED: 42, TRANSFER_TIMEOUT: 44, NOT_FOR_LEARNER: 45, QUARANTINED: 46,
+  USER_EMPTY: 50, AUTH_FAILED: 55, INVALID_AUTH_TOKEN: 60, CANCELLED: 65, TOO_MUCH_WORK: 66,
+  CONFLICT: 67,
 });
 
 // After these, a write may have been executed.
-export const MAYBE = new Set([Code.TIMEOUT, Code.STOPPED, Code.UNAVAILABLE, Code.LEADER_CHANGED]);
+export const MAYBE = new Set([
+  Code.TIMEOUT, Code.STOPPED, Code.UNAVAILABLE, Code.LEADER_CHANGED, Code.TRANSFER_TIMEOUT,
+]);
 
 // After these, a new connection to the next member may succeed.
 export const RETRY = new Set([
@@ -16,11 +20,6 @@ export const RETRY = new Set([
   Code.NOT_FOR_LEARNER, Code.QUARANTINED, Code.INVALID_AUTH_TOKEN,
 ]);
 
-/**
- * A request failed. A write was not executed, unless `code` is APPLIED (it was) or OUTCOME_UNKNOWN
- * (it may have been). With APPLIED, `revision` is the write's revision, and `succeeded` says whether
- * the conditions of a transaction held.
- */
 export class KvnodeError extends Error {
   name = 'KvnodeError';
 
@@ -31,7 +30,6 @@ export class KvnodeError extends Error {
   }
 }
 
-/** Ends a watch when the endpoints serve another cluster, or an older state. Read the keys again. */
 export class StoreReplacedError extends Error {
   name = 'StoreReplacedError';
 }

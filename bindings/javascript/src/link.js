@@ -29,6 +29,7 @@ export class Link {
 
   #requests = new Map(); // All unanswered requests by id, oldest first.
   #unsent = new Set(); // The requests that have not been sent on this connection yet.
+  #sending = null;
   #lastId = 0;
 
   constructor(endpoints, login, curve) {
@@ -48,7 +49,8 @@ export class Link {
     });
     this.#requests.set(request.id, request);
     // Requests from the same turn of the event loop are sent in one frame.
-    if (this.#unsent.add(request).size === 1) setImmediate(() => this.#sendRequests());
+    this.#unsent.add(request);
+    this.#sending ??= setImmediate(() => { this.#sending = null; this.#sendRequests(); });
   }
 
   /** Reports that the reader of a stream has consumed these bytes. */
@@ -97,17 +99,23 @@ export class Link {
   }
 
   async #useConnection(addresses, helloMs) {
-    const hello = {
-      version_min: 1, version_max: 1, client_name: 'kvnode-js', want_session: true,
-      session: this.session, ...(this.#token ? { token: this.#token } : this.#login),
-    };
-    let greeted = false;
-    for await (const responses of this.#connection.run(() => addresses.next(), hello, helloMs)) {
-      if (!greeted) this.#onHelloOk(this.#connection.limits);
-      greeted = true;
+    const connection = this.#connection;
+    let limits = null;
+    for await (const responses of connection.run(() => addresses.next(), this.#hello(), helloMs)) {
+      if (limits !== connection.limits) this.#onHelloOk(connection.limits);
+      if (!limits) this.#unsent = new Set(this.#requests.values());
+      limits = connection.limits;
       for (const response of responses) this.#onResponse(response);
       this.#sendRequests();
     }
+  }
+
+  // It only resumes a session. Opening one needs a quorum, which a serializable read does not.
+  #hello() {
+    return {
+      version_min: 1, version_max: 1, client_name: 'kvnode-js', session: this.session,
+      ...(this.#token ? { token: this.#token } : this.#login),
+    };
   }
 
   #onHelloOk({ session, token }) {
@@ -121,7 +129,6 @@ export class Link {
       this.#lastSequence = 0n;
       this.#openSequences.clear();
     }
-    this.#unsent = new Set(this.#requests.values());
   }
 
   #sendRequests() {
@@ -130,8 +137,13 @@ export class Link {
     const items = [];
     let bytes = 0;
     for (const request of this.#unsent) {
-      if (request.body.length > connection.limits.max_batch_bytes) {
-        this.#giveUp(request, new KvnodeError(Code.REQUEST_TOO_LARGE));
+      if (connection.isTooLarge(request)) {
+        const detail = `${request.body.length} bytes exceed the connection's credit`;
+        this.#giveUp(request, new KvnodeError(Code.REQUEST_TOO_LARGE, detail));
+        continue;
+      }
+      if (request.kind.write && !this.session) {
+        connection.askForSession(this.#hello());
         continue;
       }
       if (!connection.hasCreditFor(request) || !this.#assignSequence(request)) break;

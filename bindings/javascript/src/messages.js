@@ -2,6 +2,7 @@
 
 import { readFileSync } from 'node:fs';
 import protobuf from 'protobufjs';
+import { asBytes, asInteger, asString, entriesOf, wrongType } from './arguments.js';
 
 const kind = (number, name, traits) => (
   { number, request: `${name}Request`, response: `${name}Response`, ...traits });
@@ -24,24 +25,42 @@ export const WATCH = kind(61, 'Watch', { stream: true });
 const schemas = protobuf.Root.fromJSON(
   JSON.parse(readFileSync(new URL('schemas.json', import.meta.url))));
 
-// protobufjs would read a string in a bytes field as base64, and silently drop a misspelled name or
-// a value of the wrong type. The request would then do something else than the caller meant.
-function checked(type, message) {
-  return Object.fromEntries(Object.entries(message).map(([name, value]) => {
-    const field = type.fields[name]?.resolve();
-    if (!field) throw new TypeError(`${type.name} has no field ${name}`);
-    const check = one => {
-      if (field.resolvedType instanceof protobuf.Type) return checked(field.resolvedType, one);
-      if (field.resolvedType && !(one in field.resolvedType.values)) {
-        throw new TypeError(`${name} must be one of ${Object.keys(field.resolvedType.values)}`);
-      }
-      if (field.long) return BigInt(one);
-      return field.type === 'bytes' ? Buffer.from(one) : one;
-    };
-    return [name, field.repeated ? value.map(check) : check(value)];
+function checked(type, message, name = type.name) {
+  const entries = entriesOf(name, message, Object.keys(type.fields));
+  for (const { oneof } of type.oneofsArray) {
+    if (oneof.filter(one => Object.hasOwn(message, one)).length > 1) {
+      throw new TypeError(`${name} may have only one of ${oneof.join(', ')}`);
+    }
+  }
+  return Object.fromEntries(entries.map(([key, value]) => {
+    const field = type.fields[key].resolve();
+    if (!field.repeated) return [key, checkedValue(field, value)];
+    if (!Array.isArray(value)) throw wrongType(key, 'an array', value);
+    return [key, Array.from(value, one => checkedValue(field, one))];
   }));
 }
 
+function checkedValue({ name, type, resolvedType, long }, value) {
+  if (resolvedType instanceof protobuf.Type) return checked(resolvedType, value, name);
+  if (resolvedType) {
+    const names = Object.keys(resolvedType.values);
+    if (!names.includes(value)) throw wrongType(name, `one of ${names.join(', ')}`, value);
+    return value;
+  }
+  if (type === 'bytes') return asBytes(name, value); // protobufjs would read a string as base64.
+  if (type === 'string') return asString(name, value);
+  if (type !== 'bool') return (long ? BigInt : Number)(asInteger(name, value, type));
+  if (typeof value !== 'boolean') throw wrongType(name, 'true or false', value);
+  return value;
+}
+
+/** Whether a TxnRequest has no puts and deletes. It is then a read, and needs no session. */
+export function isReadOnly({ success = [], failure = [] }) {
+  return [...success, ...failure].every(
+    op => op.request_range || (op.request_txn && isReadOnly(op.request_txn)));
+}
+
+/** Errors: TypeError or RangeError, unless `message` has exactly the types of the schema. */
 export function encode(name, message) {
   const type = schemas.lookupType(name);
   return type.encode(type.fromObject(checked(type, message))).finish();
@@ -53,9 +72,8 @@ export function decode(name, bytes) {
   return type.toObject(type.decode(bytes), { longs: BigInt, enums: String, defaults: true });
 }
 
-/** Returns the `range_end` that selects every key with the prefix. */
 export function prefixEnd(prefix) {
-  const end = Buffer.from(prefix);
+  const end = Buffer.from(asBytes('prefix', prefix));
   const last = end.findLastIndex(byte => byte < 0xff);
   if (last < 0) return Buffer.from([0]);
   end[last] += 1;

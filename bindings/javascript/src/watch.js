@@ -1,15 +1,22 @@
+import { TIMER_MS_MAX, asBytes, asInteger } from './arguments.js';
 import { Code, KvnodeError, StoreReplacedError } from './errors.js';
 import { KINDS, WATCH, decode, encode } from './messages.js';
 
 const WINDOW_BYTES = 1 << 20; // Bytes of events that are buffered for a slow reader.
-const CHECK_MS = 2 ** 31 - 1; // A watch outlasts any outage, and so does the check of its store.
 
-function codeOf(cancelReason) {
-  if (cancelReason.endsWith('invalid auth token')) return Code.INVALID_AUTH_TOKEN;
-  return cancelReason.endsWith('user name is empty') ? Code.USER_EMPTY : Code.CANCELLED;
-}
+// How a `cancel_reason` ends, and its code.
+const REASONS = [
+  ['required revision has been compacted', Code.COMPACTED],
+  ['too many requests', Code.TOO_MANY_REQUESTS],
+  ['corrupt cluster', Code.CORRUPT],
+  ['revision of auth store is old', Code.AUTH_OLD_REVISION],
+  ['permission denied', Code.PERMISSION_DENIED],
+  ['user name is empty', Code.USER_EMPTY],
+  ['invalid auth token', Code.INVALID_AUTH_TOKEN],
+];
+const codeOf = reason => REASONS.find(([end]) => reason.endsWith(end))?.[1] ?? Code.CANCELLED;
 
-/** The changes of some keys. Read it with `for await`: each step has events of whole revisions. */
+/** The changes of some keys. client.d.ts documents its members. */
 export class Watch {
   #link;
   #stream; // The link sends its body again on each new connection.
@@ -31,16 +38,19 @@ export class Watch {
   constructor(link, wanted) {
     this.#link = link;
     this.#wanted = { ...wanted, progress_notify: true };
+    // The caller may reuse its Buffers.
+    for (const name of ['key', 'range_end']) {
+      this.#wanted[name] = Buffer.from(asBytes(name, wanted[name]));
+    }
     this.#stream = {
       kind: WATCH,
       window: WINDOW_BYTES,
       deliver: bytes => this.#deliver(decode(WATCH.response, bytes), bytes.length),
       fail: error => this.#fail(error),
     };
-    this.#resumeAt(BigInt(wanted.start_revision));
+    this.#resumeAt(asInteger('start_revision', wanted.start_revision, 'int64'));
   }
 
-  /** Ends the watch and the loop that reads it. Leaving the loop does the same. */
   cancel() {
     this.#cancelled = true;
     this.#link.forget(this.#stream);
@@ -106,7 +116,7 @@ export class Watch {
         if (decode('RangeResponse', bytes).header.revision < seen) replaced('its revision went back');
       },
       fail: error => this.#fail(error),
-    }, CHECK_MS);
+    }, TIMER_MS_MAX); // A watch outlasts any outage, and so does this check.
   }
 
   #fail(error) {

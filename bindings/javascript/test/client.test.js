@@ -2,11 +2,12 @@
 // KVNODE_TEST_ENDPOINT. KVNODE_TEST_CURVE is the option `curve` as JSON, if it needs keys.
 
 import assert from 'node:assert/strict';
+import { readFileSync } from 'node:fs';
 import test from 'node:test';
 import { Client, Code } from 'kvnode';
 
 const endpoint = process.env.KVNODE_TEST_ENDPOINT;
-const curve = JSON.parse(process.env.KVNODE_TEST_CURVE ?? '{}');
+const curve = process.env.KVNODE_TEST_CURVE && JSON.parse(process.env.KVNODE_TEST_CURVE);
 
 function testClient(name, run) {
   test(name, { skip: !endpoint }, async () => {
@@ -33,18 +34,55 @@ testClient('other requests', async (client, key) => {
 
 testClient('publish', async (client, key) => {
   const value = Buffer.alloc(1 << 20, 'v');
-  const done = await client.request('PUBLISH', { puts: [{ key, value }, { key: 'second', value }] });
-  assert.equal(done.first_revision, done.last_revision);
-  assert.deepEqual((await client.get(key)).value, value);
+  const pairs = Array.from({ length: 20 }, (_, i) => [key + i, value]); // More than a batch may have.
+  const { first_revision, last_revision: revision } = await client.publish(new Map(pairs));
+  assert.equal(first_revision, revision);
+  assert.deepEqual((await client.get(`${key}19`)).value, value);
+  await client.put(key, '');
+  await assert.rejects(client.publish([], { deletes: [key], revision }), { code: Code.CONFLICT });
 });
 
 testClient('wrong arguments', async (client, key) => {
-  await assert.rejects(client.put(key, 8080), TypeError);
-  await assert.rejects(client.request('RANGE', { key, rangeEnd: 'z' }), TypeError);
-  await assert.rejects(client.request('TXN', { compare: [{ key, result: 'BIGGER' }] }), TypeError);
-  await assert.rejects(client.put(key, '', { lease: { ID: 7n } }));
+  const txn = compare => client.request('TXN', { compare: [{ key, ...compare }] });
+  const calls = [
+    ...[8080, ['a', 'b'], [1], {}, null, undefined, new Uint16Array(1), '\ud800'].map(
+      value => () => client.put(key, value)),
+    ...[{ ID: 7n }, '7', 1.5, 2 ** 60, true, null].map(lease => () => client.put(key, '', { lease })),
+    ...[{ ttl: 5 }, 5, 'lease', null, new Map()].map(options => () => client.put(key, '', options)),
+    ...['ab', ['ab'], [[key]], [[key, '', '']], { key }].map(pairs => () => client.putBatch(pairs)),
+    ...[{ result: 'BIGGER' }, { result: 'toString' }, { version: 1, value: '' }].map(
+      compare => () => txn(compare)),
+    () => client.get(key, { serializable: 'false' }),
+    () => client.delete(key, { prefix: true }),
+    () => client.list(['a']),
+    () => client.publish([], { deletes: key }),
+    () => client.watch(key, { prefix: true }),
+    () => client.lease('10'),
+    () => client.request('RANGE', { key, rangeEnd: 'z' }),
+    () => client.request('RANGE', { key }, 'soon'),
+    () => client.request('constructor', {}),
+    async () => new Client([endpoint], { passwort: 'x' }),
+    async () => new Client([endpoint], { timeout: '5s' }),
+    async () => new Client([endpoint], { curve: { curveSecretKey: 'k'.repeat(40) } }),
+  ];
+  for (const [i, call] of calls.entries()) await assert.rejects(call, TypeError, `call ${i}`);
+  await assert.rejects(client.put(key, '', { lease: 2n ** 64n }), RangeError);
   await assert.rejects(client.put(key, Buffer.alloc(70 << 20)), { code: Code.REQUEST_TOO_LARGE });
   assert.equal(await client.get(key), undefined);
+});
+
+testClient('close ends a lease', async client => {
+  const lease = await client.lease(600);
+  assert.equal(lease.alive, true);
+  await client.close();
+  assert.deepEqual([(await lease.ended).code, lease.alive], [Code.CANCELLED, false]);
+});
+
+test('the types declare every method', () => {
+  const declared = readFileSync(new URL('../src/client.d.ts', import.meta.url), 'utf8');
+  const [body] = declared.match(/^export class Client .*?^}/ms);
+  const methods = Array.from(body.matchAll(/^ {2}(\w+)[(<]/gm), match => match[1]);
+  assert.deepEqual(methods.sort(), Object.getOwnPropertyNames(Client.prototype).sort());
 });
 
 testClient('many requests and watches at once', async (client, key) => {

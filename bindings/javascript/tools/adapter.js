@@ -8,11 +8,12 @@ const base64 = data => data.toString('base64');
 const reply = (id, fields) => console.log(JSON.stringify({ id, ...fields }));
 
 let client;
-const watches = new Map();
+const watches = new Map(), leases = new Map();
 
 const operations = {
   async connect({ endpoints, user, password }) {
     client = new Client(endpoints, { user, password, timeout: 3_600_000 });
+    return { parts: ['login', 'put_batch', 'range', 'txn', 'lease', 'watch'] };
   },
   async put({ key, value, lease, prev_kv }) {
     const put = { key: bytes(key), value: bytes(value), lease, prev_kv };
@@ -26,6 +27,24 @@ const operations = {
     const { refused } = await client.putBatch(puts.map(put => [bytes(put.key), bytes(put.value)]));
     return { refused };
   },
+  async range({ prefix, serializable }) {
+    const { kvs } = await client.list(bytes(prefix), { serializable, keys_only: true });
+    return { keys: kvs.map(kv => base64(kv.key)) };
+  },
+  async txn({ key, version, value }) {
+    const { succeeded, header } = await client.request('TXN', {
+      compare: [{ key: bytes(key), target: 'VERSION', result: 'EQUAL', version }],
+      success: [{ request_put: { key: bytes(key), value: bytes(value) } }],
+    });
+    return { succeeded, revision: Number(header.revision) };
+  },
+  async lease({ id, ttl }) {
+    leases.set(id, await client.lease(ttl));
+    reply(id, { granted: true });
+    await leases.get(id).ended;
+    return { lost: true };
+  },
+  revoke: ({ lease }) => leases.get(lease).close(),
   async watch({ id, prefix, start_revision }) {
     watches.set(id, await client.watch(bytes(prefix), prefixEnd(bytes(prefix)), start_revision));
     reply(id, { created: true });
@@ -46,8 +65,8 @@ for await (const line of createInterface({ input: process.stdin })) {
   const command = JSON.parse(line);
   operations[command.op](command).then(
     fields => reply(command.id, fields),
-    ({ message, code, revision }) => (
-      reply(command.id, { error: message, code, revision: revision && Number(revision) })),
+    ({ message, code, revision, succeeded }) => reply(
+      command.id, { error: message, code, succeeded, revision: revision && Number(revision) }),
   );
 }
 process.exit();

@@ -18,25 +18,29 @@ import (
 
 type command struct {
 	kvnode.Config
-	ID, Watch          int
-	Op                 string
-	Key, Value, Prefix []byte
-	Lease              int64
-	PrevKv             bool  `json:"prev_kv"`
-	StartRevision      int64 `json:"start_revision"`
-	Puts               []*pb.PutRequest
+	ID, Watch           int
+	Op                  string
+	Key, Value, Prefix  []byte
+	Lease, Version, TTL int64
+	Serializable        bool
+	PrevKv              bool  `json:"prev_kv"`
+	StartRevision       int64 `json:"start_revision"`
+	Puts                []*pb.PutRequest
 }
 
 type object = map[string]any
 
-var printing sync.Mutex
+var (
+	printing sync.Mutex
+	leases   sync.Map // by the id of their command
+)
 
 func reply(id int, fields object, err error) {
 	if err != nil {
 		code, _ := errors.AsType[kvnode.Code](err)
 		fields = object{"error": err.Error(), "code": code}
 		if applied, ok := errors.AsType[*kvnode.AppliedError](err); ok {
-			fields["revision"] = applied.Revision
+			fields["revision"], fields["succeeded"] = applied.Revision, applied.Succeeded
 		}
 	}
 	fields["id"] = id
@@ -64,6 +68,34 @@ func run(ctx context.Context, client *kvnode.Client, c command) (object, error) 
 			refused = append(refused, object{"index": item.Index, "code": item.Code})
 		}
 		return object{"refused": refused}, err
+	case "range":
+		request := kvnode.Prefix(string(c.Prefix))
+		request.KeysOnly, request.Serializable = true, c.Serializable
+		r, err := client.Range(ctx, request)
+		keys := [][]byte{}
+		for _, kv := range r.GetKvs() {
+			keys = append(keys, kv.Key)
+		}
+		return object{"keys": keys}, err
+	case "txn":
+		version := &pb.Compare_Version{Version: c.Version}
+		put := &pb.RequestOp_RequestPut{RequestPut: &pb.PutRequest{Key: c.Key, Value: c.Value}}
+		r, err := client.Txn(ctx, &pb.TxnRequest{
+			Compare: []*pb.Compare{{Key: c.Key, Target: pb.Compare_VERSION, TargetUnion: version}},
+			Success: []*pb.RequestOp{{Request: put}},
+		})
+		return object{"succeeded": r.GetSucceeded(), "revision": r.GetHeader().GetRevision()}, err
+	case "lease":
+		lease, err := client.Lease(ctx, c.TTL)
+		if err == nil {
+			leases.Store(int64(c.ID), lease)
+			reply(c.ID, object{"granted": true}, nil)
+			<-lease.Context().Done()
+		}
+		return object{"lost": true}, err
+	case "revoke":
+		lease, _ := leases.Load(c.Lease)
+		return object{}, lease.(*kvnode.Lease).Close()
 	case "watch":
 		return nil, watch(ctx, client, c)
 	}
@@ -108,7 +140,8 @@ func main() {
 		switch c.Op {
 		case "connect":
 			client, err = kvnode.New(c.Config)
-			reply(c.ID, object{}, err)
+			parts := []string{"login", "put_batch", "range", "txn", "lease", "watch"}
+			reply(c.ID, object{"parts": parts}, err)
 		case "cancel":
 			cancels[c.Watch]()
 			reply(c.ID, object{}, nil)

@@ -1,0 +1,121 @@
+/// <reference types="node" />
+
+// schemas.d.ts has the protobuf messages. tools/build_schemas.js generates it.
+import type {
+  BatchResponse, Data, Event, Integer, KeyValue, PublishRequest, RangeRequest, RangeResponse, Requests,
+} from './schemas.js';
+
+export type * from './schemas.js';
+
+export type Pairs = Iterable<readonly [key: Data, value: Data]>;
+
+export interface ClientOptions {
+  /** Needed with `password` if authentication is on. */
+  user?: string;
+  password?: string;
+  /** Milliseconds for which a request is retried. The default is 15,000. */
+  timeout?: number;
+  /** Encrypts the connections. Each key is 40 characters of Z85. */
+  curve?: { curveServerKey: string; curvePublicKey: string; curveSecretKey: string };
+}
+
+/**
+ * Keys and values are Buffers, or strings that are sent as UTF-8. Revisions and lease IDs are
+ * BigInts. A wrong argument is rejected with a TypeError or a RangeError, and nothing is sent.
+ * A request that fails is rejected with a KvnodeError.
+ */
+export class Client {
+  /** `endpoints` are the members' native URLs, as in ['tcp://127.0.0.1:2382']. */
+  constructor(endpoints: readonly string[], options?: ClientOptions);
+
+  /** Writes a key. Returns the revision of the write. `lease` is a lease's ID. */
+  put(key: Data, value: Data, options?: { lease?: Integer }): Promise<bigint>;
+
+  /** Writes many keys in one request, each at its own revision. Check `refused` in the result. */
+  putBatch(pairs: Pairs): Promise<BatchResponse>;
+
+  /** Writes and deletes many keys at one revision, or none of them. See PUBLISH in protocol.md. */
+  publish(pairs: Pairs, options?: Omit<PublishRequest, 'puts'>): Promise<BatchResponse>;
+
+  /** Reads a key. A `serializable` read needs no quorum, and may be stale. */
+  get(
+    key: Data, options?: Pick<RangeRequest, 'revision' | 'serializable'>,
+  ): Promise<KeyValue | undefined>;
+
+  /** Reads the keys with a prefix. An empty prefix selects all keys. */
+  list(
+    prefix: Data, options?: Pick<RangeRequest, 'revision' | 'serializable' | 'limit' | 'keys_only'>,
+  ): Promise<RangeResponse>;
+
+  /** Deletes a key. Returns whether it existed. */
+  delete(key: Data): Promise<boolean>;
+
+  /** Sends a request such as 'TXN', with the fields of its protobuf message. `timeout` is in ms. */
+  request<Name extends keyof Requests>(
+    name: Name, message: Requests[Name]['request'], timeout?: number,
+  ): Promise<Requests[Name]['response']>;
+
+  /**
+   * Watches `key`, or the keys from `key` up to `range_end`. Returns when the watch exists.
+   * A `start_revision` of 0 means from now on.
+   */
+  watch(
+    key: Data, range_end?: Data, start_revision?: Integer, options?: { prev_kv?: boolean },
+  ): Promise<Watch>;
+
+  /**
+   * Grants a lease of `ttl` seconds, and keeps renewing it. Leaving a frozen member takes 3 s, so
+   * choose 10 or more.
+   */
+  lease(ttl: Integer): Promise<Lease>;
+
+  /**
+   * Ends the session, all requests and watches, and the renewals of leases. An open client keeps
+   * the program running.
+   */
+  close(): Promise<void>;
+}
+
+/**
+ * Read it with `for await`: each step has the events of whole revisions. After a KvnodeError with
+ * the code COMPACTED or a StoreReplacedError, read the keys again and start a new watch.
+ */
+export interface Watch extends AsyncIterable<Event[]> {
+  /** Ends the watch and the loop that reads it. Leaving the loop does the same. */
+  cancel(): void;
+}
+
+export interface Lease {
+  readonly id: bigint;
+  /** Whether the lease is certain to exist now. */
+  readonly alive: boolean;
+  /**
+   * Resolves as soon as the lease is no longer certain to exist, and the renewals stop. The code is
+   * LEASE_NOT_FOUND, TIMEOUT if it was not renewed in time, or CANCELLED after a `close`.
+   */
+  readonly ended: Promise<KvnodeError>;
+  /** Revokes the lease, which deletes its keys. If that fails, the lease expires by itself. */
+  close(): Promise<void>;
+}
+
+/** Returns the `range_end` that selects every key with the prefix. */
+export function prefixEnd(prefix: Data): Buffer;
+
+/** The codes that a caller or this package acts on. docs/protocol.md lists them all. */
+export const Code: Readonly<Record<import('./schemas.js').CodeName, number>>;
+
+/**
+ * A request failed. A write was not executed, unless `code` is APPLIED (it was) or OUTCOME_UNKNOWN
+ * (it may have been).
+ */
+export class KvnodeError extends Error {
+  constructor(code: number, detail?: string);
+  code: number;
+  /** With APPLIED: the write's revision. */
+  revision?: bigint;
+  /** With APPLIED: whether the conditions of a transaction held. */
+  succeeded?: boolean;
+}
+
+/** Ends a watch when the endpoints serve another cluster, or an older state. */
+export class StoreReplacedError extends Error {}
