@@ -20,11 +20,11 @@ class Adapter:
     """Has a method for each op."""
 
     def __init__(self):
-        self.tasks = {}
+        self.tasks, self.leases = {}, {}
 
     async def connect(self, id, endpoints, user, password):
         self.client = kvnode.AsyncClient(endpoints, user=user, password=password, timeout=3600)
-        reply(id)
+        reply(id, parts=["login", "put_batch", "range", "txn", "lease", "watch"])
 
     async def put(self, id, key, value, lease, prev_kv):
         done = await self.client.put(b64decode(key), b64decode(value), lease=lease, prev_kv=prev_kv)
@@ -38,6 +38,24 @@ class Adapter:
         pairs = [(b64decode(put["key"]), b64decode(put["value"])) for put in puts]
         done = await self.client.put_batch(pairs)
         reply(id, refused=[{"index": item.index, "code": item.code} for item in done.refused])
+
+    async def range(self, id, prefix, serializable):
+        found = await self.client.range(
+            b64decode(prefix), prefix=True, serializable=serializable, keys_only=True)
+        reply(id, keys=[kv.key for kv in found.kvs])
+
+    async def txn(self, id, key, version, value):
+        key, value = b64decode(key), b64decode(value)
+        done = await self.client.txn(kvnode.version(key) == version, then=[kvnode.put(key, value)])
+        reply(id, succeeded=done.succeeded, revision=done.revision)
+
+    async def lease(self, id, ttl):
+        self.leases[id] = await self.client.lease(ttl, on_lost=lambda _: reply(id, lost=True))
+        reply(id, granted=True)
+
+    async def revoke(self, id, lease):
+        await self.leases[lease].close()
+        reply(id)
 
     async def watch(self, id, prefix, start_revision):
         watch = self.client.watch(b64decode(prefix), prefix=True, start_revision=start_revision)
@@ -61,7 +79,8 @@ class Adapter:
         except kvnode.UncertainError as error:
             reply(id, error=str(error), code=kvnode.Code.OUTCOME_UNKNOWN)
         except kvnode.AppliedError as error:
-            reply(id, error=str(error), code=kvnode.Code.APPLIED, revision=error.revision)
+            reply(id, error=str(error), code=kvnode.Code.APPLIED, revision=error.revision,
+                  succeeded=error.succeeded)
         except Exception as error:
             reply(id, error=repr(error), code=getattr(error, "code", 0))
 

@@ -21,7 +21,7 @@ def conformance(args: Args) -> int:
 
     COMMAND starts the binding's adapter, which docs/conformance.md describes. A proxy between the
     binding and the cluster drops, delays and changes messages, and cuts connections. The exit
-    status is 0 if every case passes.
+    status is 0 if no case fails.
 
     kvnode conformance -- node adapter.js
     kvnode conformance --case watch,resending/lost-response --trace -- ./adapter

@@ -19,7 +19,13 @@ from kvnode.conformance.transcript import Transcript
 
 LINE_BYTES_MAX = 16 << 20
 EXIT_SECONDS = 1.0
+PARTS = "login", "put_batch", "range", "txn", "lease", "watch"
+"""What a binding may leave out. Each but the first is the name of an op."""
 Reply = dict[str, Any]
+
+
+class Skipped(Exception):
+    """A case needs a part that the binding lacks. The text is the part's name."""
 
 
 def to_json(value: object) -> str:
@@ -33,6 +39,7 @@ class Adapter:
         self.transcript = transcript
         self.replies: dict[int, deque[Reply]] = {}
         self.status: int | None = None
+        self.parts: Sequence[str] = PARTS
 
     async def start(self, command: Sequence[str]) -> None:
         """Errors: OSError if the command can't be run."""
@@ -51,8 +58,20 @@ class Adapter:
         with suppress(TimeoutError):    # A process outside the group may keep the pipes open.
             await asyncio.wait_for(self.process.communicate(), EXIT_SECONDS)
 
+    def declare(self, reply: Reply) -> None:
+        """Takes the optional parts from the reply to `connect`. Errors: Violation."""
+        self.parts = parts = reply.get("parts", PARTS)
+        if not isinstance(parts, list | tuple) or any(part not in PARTS for part in parts):
+            raise Violation(Rule.PARTS, f"some of {to_json(PARTS)}", to_json(parts))
+
+    def need(self, part: str) -> None:
+        """Errors: Skipped if this is an optional part that the binding has not declared."""
+        if part in PARTS and part not in self.parts:
+            raise Skipped(part)
+
     def send(self, op: str, **fields: object) -> int:
-        """Sends a command and returns its id."""
+        """Sends a command and returns its id. Errors: Skipped."""
+        self.need(op)
         number = len(self.replies) + 1
         self.replies[number] = deque()
         line = to_json({"id": number, "op": op, **fields})

@@ -18,6 +18,8 @@ from kvnode.server import dev
 
 MEMBERS = 3
 USER, PASSWORD = "root", "pässword"
+GUEST = "guest"
+"""A user with the same password, and without permissions."""
 FLAGS = ("--bcrypt-cost=4", "--watch-progress-notify-interval=200ms")
 TIMEOUT_SECONDS = 60
 BASE_PORTS = range(4000, 9000, 50)
@@ -83,6 +85,7 @@ async def temporary_cluster() -> AsyncIterator[Cluster]:
         try:
             await cluster.start_members()
             async with cluster.client() as client:
+                await client.user_add(GUEST, PASSWORD)
                 await client.user_add(USER, PASSWORD)
                 await client.user_grant_role(USER, "root")
             yield cluster

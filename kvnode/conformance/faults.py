@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable
 
-from kvnode.base.codes import Kind
+from kvnode.base.codes import Code, Kind
 from kvnode.base.protocol import Opcode
 from kvnode.conformance.frames import Frame, Response
 from kvnode.conformance.proxy import Connection, Fault, Message
@@ -64,6 +64,21 @@ def refuse(code: int) -> Fault:
             numbers = {item.id for item in message.frame.items}
             refusal = Frame(Opcode.RESPONSES, responses=[Response(n, code) for n in numbers])
         message.connection.deliver(refusal)
+
+    return fault
+
+
+def refuse_retry(first: Once) -> Fault:
+    """Refuses each put after the fault `first`, as a member with lower limits would."""
+    return when(lambda message: bool(first.message) and is_request(Kind.PUT)(message),
+                refuse(Code.REQUEST_TOO_LARGE))
+
+
+def delay(seconds: float) -> Fault:
+    """Delivers a frame to the binding later. Other frames overtake it."""
+    def fault(message: Message) -> None:
+        drop(message)
+        asyncio.get_running_loop().call_later(seconds, message.connection.deliver, message.frame)
 
     return fault
 

@@ -29,11 +29,15 @@ HELLOS: dict[int, Any] = {Opcode.HELLO: kvnodepb_pb2.Hello, Opcode.HELLO_OK: kvn
 REQUEST_TYPES: dict[int, Any] = {
     Kind.PUT: rpc_pb2.PutRequest, Kind.RANGE: rpc_pb2.RangeRequest,
     Kind.PUT_BATCH: kvnodepb_pb2.PutBatch, Kind.WATCH: rpc_pb2.WatchRequest,
-    Kind.SESSION_CLOSE: kvnodepb_pb2.SessionClose,
+    Kind.SESSION_CLOSE: kvnodepb_pb2.SessionClose, Kind.TXN: rpc_pb2.TxnRequest,
+    Kind.LEASE_GRANT: rpc_pb2.LeaseGrantRequest, Kind.LEASE_REVOKE: rpc_pb2.LeaseRevokeRequest,
+    Kind.LEASE_KEEP_ALIVE: rpc_pb2.LeaseKeepAliveRequest,
 }
 RESPONSE_TYPES: dict[int, Any] = {
     Kind.PUT: rpc_pb2.PutResponse, Kind.RANGE: rpc_pb2.RangeResponse,
     Kind.PUT_BATCH: kvnodepb_pb2.BatchResponse, Kind.WATCH: rpc_pb2.WatchResponse,
+    Kind.TXN: rpc_pb2.TxnResponse, Kind.LEASE_GRANT: rpc_pb2.LeaseGrantResponse,
+    Kind.LEASE_KEEP_ALIVE: rpc_pb2.LeaseKeepAliveResponse,
 }
 
 

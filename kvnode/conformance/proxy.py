@@ -15,6 +15,7 @@ from contextlib import suppress
 from copy import deepcopy
 from dataclasses import dataclass
 from functools import partial
+from time import monotonic
 
 from kvnode.base.protocol import Opcode
 from kvnode.conformance import frames
@@ -43,6 +44,7 @@ class Connection:
         self.number, self.member, self.binding = number, member, binding
         self.referee, self.transcript = referee, transcript
         self.piece_seconds = piece_seconds
+        self.opened_at = monotonic()
         self._unwritten: deque[bytes] = deque()
 
     @property

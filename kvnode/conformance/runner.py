@@ -8,7 +8,7 @@ from collections.abc import Mapping, Sequence
 from contextlib import AsyncExitStack
 from textwrap import indent
 
-from kvnode.conformance.adapter import Adapter
+from kvnode.conformance.adapter import Adapter, Skipped
 from kvnode.conformance.cluster import Cluster, temporary_cluster
 from kvnode.conformance.proxy import Proxy
 from kvnode.conformance.rules import Rule, Violation
@@ -19,7 +19,7 @@ from kvnode.conformance.trial import Case, Trial
 def run(
     cases: Mapping[str, Case], command: Sequence[str], timeout_seconds: float, trace: bool
 ) -> bool:
-    """Returns whether all cases passed. Errors: KeyboardInterrupt, also after SIGTERM."""
+    """Returns whether no case failed. Errors: KeyboardInterrupt, also after SIGTERM."""
     try:
         return asyncio.run(_run_all(cases, command, timeout_seconds, trace))
     except asyncio.CancelledError:
@@ -33,11 +33,15 @@ async def _run_all(
     assert task is not None
     asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, task.cancel)
     passed = failed = 0
+    missing: list[str] = []     # the part that each skipped case needs
     async with temporary_cluster() as cluster:
         for name, case in cases.items():
             transcript = Transcript(timeout_seconds, trace)
             try:
                 await run_case(case, cluster, command, transcript)
+            except Skipped as part:
+                missing.append(str(part))
+                print(f"skip  {name}: it needs the part {part}", flush=True)
             except Violation as violation:
                 failed += 1
                 details = "\n".join([str(violation), "", "The last steps:", *transcript.entries])
@@ -47,15 +51,19 @@ async def _run_all(
             else:
                 passed += 1
                 print(f"ok    {name}", flush=True)
-    skipped = len(cases) - passed - failed
-    print(f"{passed} passed, {failed} failed" + (f", {skipped} not run" if skipped else ""))
+    summary = f"{passed} passed, {failed} failed"
+    if missing:
+        summary += f", {len(missing)} skipped (no {', '.join(sorted(set(missing)))})"
+    if left := len(cases) - passed - failed - len(missing):
+        summary += f", {left} not run"
+    print(summary)
     return not failed
 
 
 async def run_case(
     case: Case, cluster: Cluster, command: Sequence[str], transcript: Transcript
 ) -> None:
-    """Runs a case with its own adapter, proxy and keys. Errors: Violation."""
+    """Runs a case with its own adapter, proxy and keys. Errors: Violation, Skipped."""
     await cluster.start_members()
     proxy, adapter = Proxy(transcript), Adapter(transcript)
     async with AsyncExitStack() as cleanup:

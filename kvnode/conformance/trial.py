@@ -18,6 +18,8 @@ from kvnode.conformance.rules import Rule, Violation
 from kvnode.conformance.transcript import Transcript
 
 T = TypeVar("T")
+TRIES = 3
+"""A binding on a busy machine may miss a time limit by chance, but not every time."""
 
 
 @dataclass(frozen=True)
@@ -107,7 +109,11 @@ class Trial:
         await self.wait(lambda: self.adapter.replies[command] or self.proxy.connections,
                         "a reply to connect; flush standard output after each line")
         self.rule = rule
-        await self.expect(command)
+        reply = await self.reply(command)
+        self.adapter.declare(reply)
+        if user:
+            self.adapter.need("login")
+        self.compare(reply)
 
     def start_put(
         self, value: bytes = b"v", *, key: bytes = b"", lease: int = 0, prev_kv: bool = False

@@ -7,7 +7,7 @@ from contextlib import contextmanager
 
 from google.protobuf.message import DecodeError
 
-from kvnode.base.codes import Kind
+from kvnode.base.codes import Code, Kind
 from kvnode.base.protocol import Opcode
 from kvnode.conformance.faults import drop_and_cut, has_opcode, when
 from kvnode.conformance.frames import Request, Response
@@ -63,6 +63,14 @@ class Watch:
     async def open(self, start_revision: int = 0) -> None:
         self.start(start_revision)
         await self.trial.expect(self.id, created=True)
+
+    async def fails(self, code: Code, start_revision: int = 0) -> None:
+        """Starts the watch, and requires this error before or after `created`."""
+        self.start(start_revision)
+        reply = await self.trial.reply(self.id)
+        if reply.get("created"):
+            reply = await self.trial.reply(self.id)
+        self.trial.compare(reply, code=code)
 
     async def write(self, value: bytes = b"v") -> int:
         """Writes a new key, bypassing the binding. Returns the revision."""

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import re
 import signal
 import subprocess
 import sys
@@ -27,6 +28,18 @@ def test_python_client_passes(capsys: pytest.CaptureFixture[str]) -> None:
     cases = "resending/lost-response,watch/resume-after-event"
     assert run(["conformance", "--case", cases, "--", *adapter]) == 0, capsys.readouterr()
     assert capsys.readouterr().out.endswith("2 passed, 0 failed\n")
+
+
+@pytest.mark.slow(seconds=15)
+def test_cases_of_undeclared_parts_are_skipped(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    text = (ROOT / "examples" / "conformance_adapter.py").read_text()
+    (tmp_path / "adapter.py").write_text(re.sub(r"parts=\[.*\]", 'parts=["range"]', text))
+    cases = "login/password,login/wrong-password,watch/events,prefixes/empty,unknown/opcode"
+    adapter = [sys.executable, str(tmp_path / "adapter.py")]
+    assert run(["conformance", "--case", cases, "--", *adapter]) == 0
+    assert capsys.readouterr().out.endswith("2 passed, 0 failed, 3 skipped (no login, watch)\n")
 
 
 @pytest.mark.parametrize(("program", "explanation"), [

@@ -115,6 +115,54 @@ BUGS = {
         "this.#resumeAt(compact_revision), this.#stream.connection.close()"),
     "ignores progress": Bug(
         "compaction/idle-watch", Rule.PROGRESS, "header.revision >= start", "false"),
+    "forgets that a refusal may leave a write in doubt": Bug(
+        "refusals/maybe", Rule.DOUBT, " && !MAYBE.has(code)", ""),
+    "misses one code that leaves a write in doubt": Bug(
+        "refusals/maybe", Rule.DOUBT, " Code.TRANSFER_TIMEOUT,", ""),
+    "takes one code that says again for final": Bug(
+        "refusals/again", Rule.RETRY, " Code.QUARANTINED,", ""),
+    "takes a refused HELLO for final": Bug(
+        "refusals/again-for-hello", Rule.RETRY, " && !RETRY.has(error.code)", ""),
+    "does not reopen a refused watch": Bug(
+        "refusals/again-for-watch", Rule.RETRY, "(RETRY.has(code) ||",
+        "((RETRY.has(code) && !request.kind.stream) ||"),
+    "follows progress backwards": Bug(
+        "watch/resume-after-old-progress", Rule.FORWARD, "header.revision >= start", "true"),
+    "resumes before its start": Bug(
+        "watch/resume-in-future", Rule.FORWARD, "header.revision >= start", "true"),
+    "reconnects without a pause": Bug(
+        "refusals/pause-after-lost-connections", Rule.PAUSE, "PAUSE_MS = 100", "PAUSE_MS = 0"),
+    "retries without a pause": Bug(
+        "refusals/pause-after-again", Rule.PAUSE, "this.#connection.leave();",
+        "this.#unsent.add(request);"),
+    "waits for credit that never comes": Bug(
+        "refusals/too-large", Rule.SIZE, "connection.isTooLarge(request)", "false", '"code": 14'),
+    "sends without a size check": Bug(
+        "refusals/too-large", Rule.CREDIT, "if (connection.isTooLarge(request)) {",
+        "connection.hasCreditFor = () => true; if (false) {"),
+    "always asks for a session": Bug(
+        "failover/no-quorum", Rule.LATE_SESSION, "client_name: 'kvnode-js',",
+        "want_session: true,", '"keys"'),
+    "never waits longer for HELLO_OK": Bug(
+        "slow/handshake", Rule.SLOW_HELLO, "LAST_HELLO_MS = 8000", "LAST_HELLO_MS = 1000", "null"),
+    "never waits longer for a response": Bug(
+        "slow/execution", Rule.PATIENCE, "patience *= 2", "patience *= 1", "command 2"),
+    "increments 0xff": Bug("prefixes/ends-in-ff", Rule.PREFIX, "byte < 0xff", "true"),
+    "reads from the empty key": Bug(
+        "prefixes/empty", Rule.EMPTY_PREFIX, "? prefix : '\\0'", "? prefix : ''"),
+    "hides the branch of a transaction": Bug(
+        "transactions/applied", Rule.BRANCH, "?.revision, succeeded }", "?.revision }"),
+    "takes every transaction for a read": Bug(
+        "transactions/lost-response", Rule.NO_SESSION, "isReadOnly(message) ?", "true ?"),
+    "renews too late": Bug("leases/renewal", Rule.RENEW, "PER_TTL = 3", "PER_TTL = 0.9"),
+    "ignores TTL 0": Bug(
+        "leases/revoked", Rule.LEASE_GONE, "if (TTL <= 0n) throw", "if (TTL <= 0n) return "
+        "this.#renewed(sent, 2); if (false) throw", "lost"),
+    "trusts a lease for ever": Bug(
+        "leases/unreachable", Rule.LEASE_EXPIRED, "#aliveUntil = sent + ms",
+        "#aliveUntil = Infinity", "lost"),
+    "gives a cancelled watch no code": Bug(
+        "login/forbidden-watch", Rule.CANCEL_REASON, "['permission denied',", "['no such text',"),
     "rejects unknown opcodes": Bug(
         "unknown/opcode", Rule.UNKNOWN_OPCODE, "case Opcode.ERROR:", "case 15: break; default:"),
     "reads the opcode with the flags": Bug(

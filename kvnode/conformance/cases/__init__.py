@@ -13,8 +13,8 @@ from kvnode.base.errors import CallerError
 from kvnode.conformance.trial import Case
 
 GROUPS = (
-    "framing", "login", "batches", "resending", "failover", "slow", "watch", "compaction",
-    "restore", "unknown")
+    "framing", "login", "batches", "resending", "refusals", "failover", "slow", "prefixes",
+    "transactions", "leases", "watch", "compaction", "restore", "unknown")
 ALL: dict[str, Case] = {
     f"{group}/{name.replace('_', '-')}": case
     for group in GROUPS

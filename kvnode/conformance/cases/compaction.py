@@ -18,11 +18,7 @@ async def before_watch(trial: Trial) -> None:
     watch = Watch(trial)
     first = await watch.write()
     await _compact(trial, await watch.write())
-    watch.start(first)
-    reply = await trial.reply(watch.id)
-    if reply.get("created"):
-        reply = await trial.reply(watch.id)
-    trial.compare(reply, code=Code.COMPACTED)
+    await watch.fails(Code.COMPACTED, first)
     await trial.put_and_get()
 
 

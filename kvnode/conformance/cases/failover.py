@@ -47,6 +47,16 @@ async def no_leader(trial: Trial) -> None:
     await trial.put_and_get()
 
 
+async def no_quorum(trial: Trial) -> None:
+    """Only one member runs, and the binding's first request is a serializable read."""
+    await trial.store.put(key := trial.new_key())
+    await trial.cluster.settled_revision()
+    await trial.cluster.kill(1)
+    await trial.cluster.kill(2)
+    await trial.connect(Rule.LATE_SESSION)
+    await trial.expect(trial.adapter.send("range", prefix=key, serializable=True), keys=[key])
+
+
 async def leaving(trial: Trial) -> None:
     """The gateway sends LEAVING before its response to a put."""
     notice = Frame(Opcode.LEAVING)

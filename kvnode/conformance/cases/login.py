@@ -5,7 +5,7 @@ from __future__ import annotations
 from kvnode.base.codes import Code
 from kvnode.base.protocol import Opcode
 from kvnode.conformance import faults
-from kvnode.conformance.cluster import PASSWORD, USER
+from kvnode.conformance.cluster import GUEST, PASSWORD, USER
 from kvnode.conformance.faults import has_opcode, when
 from kvnode.conformance.proxy import Message
 from kvnode.conformance.rules import Rule
@@ -29,6 +29,8 @@ async def wrong_password(trial: Trial) -> None:
         trial.rule = Rule.WRONG_PASSWORD
         reply = await trial.reply(trial.adapter.send(
             "connect", endpoints=trial.proxy.endpoints, user=USER, password="wrong"))
+        trial.adapter.declare(reply)
+        trial.adapter.need("login")
         if "error" not in reply:    # The binding connects at its first request.
             reply = await trial.reply(trial.start_put().id)
         trial.compare(reply, code=Code.AUTH_FAILED)
@@ -75,6 +77,25 @@ async def enabled_later(trial: Trial) -> None:
     await trial.put_and_get()
     async with trial.authentication():
         await _put_after_login_ended(trial)
+
+
+async def forbidden_watch(trial: Trial) -> None:
+    """The user may not read the keys of a watch."""
+    async with trial.authentication():
+        await trial.connect(Rule.CANCEL_REASON, GUEST, PASSWORD)
+        await Watch(trial).fails(Code.PERMISSION_DENIED)
+
+
+async def enabled_before_watch(trial: Trial) -> None:
+    """Authentication is turned on after the binding has connected. The next request is a watch."""
+    await trial.connect(Rule.LOGIN_WATCH, USER, PASSWORD)
+    await trial.put_and_get()
+    async with trial.authentication():
+        watch = Watch(trial)
+        first = await watch.write()
+        await trial.cluster.settled_revision()
+        await watch.open(first)
+        await watch.catch_up()
 
 
 async def _put_after_login_ended(trial: Trial) -> None:

@@ -63,8 +63,7 @@ async def applied(trial: Trial) -> None:
 async def refused_retry(trial: Trial) -> None:
     """A put is executed and its response is lost. A member with lower limits refuses the retry."""
     trial.inject(lost := Once(is_response(Kind.PUT), faults.drop_and_cut))
-    trial.inject(when(lambda message: bool(lost.message) and is_request(Kind.PUT)(message),
-                      faults.refuse(Code.REQUEST_TOO_LARGE)))
+    trial.inject(faults.refuse_retry(lost))
     await trial.connect(Rule.IN_DOUBT)
     put = trial.start_put()
     await trial.expect(put.id, code=Code.OUTCOME_UNKNOWN)

@@ -61,6 +61,7 @@ async def _ignores(trial: Trial, rule: Rule, fault: Fault) -> None:
     trial.inject(when(lambda message: not message.from_binding, fault))
     await trial.connect(rule)
     await trial.put_and_get()
-    await trial.cluster.settled_revision()
-    await watch.open()
-    await watch.catch_up()
+    if "watch" in trial.adapter.parts:
+        await trial.cluster.settled_revision()
+        await watch.open()
+        await watch.catch_up()

@@ -98,6 +98,30 @@ async def resume_in_history(trial: Trial) -> None:
     await _resumes_at(watch, first)
 
 
+async def resume_after_old_progress(trial: Trial) -> None:
+    """A member that lags reports progress up to a revision before the last event."""
+    trial.inject(created := Once(_is_created, lambda _: None))
+    watch = await _open(trial, Rule.FORWARD)
+    first = await watch.write()
+    last = await watch.catch_up()
+    await _report_progress(trial, created, first - 1)
+    await _resumes_at(watch, last + 1)
+
+
+async def resume_in_future(trial: Trial) -> None:
+    """A watch starts at a future revision, and gets a progress response before that."""
+    trial.inject(created := Once(_is_created, lambda _: None))
+    await trial.connect(Rule.FORWARD)
+    now = await trial.cluster.settled_revision()
+    watch = Watch(trial)
+    await watch.open(now + 2)
+    await _report_progress(trial, created, now)
+    with watch.disconnected():
+        await trial.store.put(trial.new_key(), b"before the watch starts")
+    await watch.expect_creation(start_revision=now + 2)
+    await watch.catch_up()
+
+
 async def resume_in_split_message(trial: Trial) -> None:
     """The connection is cut after the first part of an event."""
     def is_split(message: Message) -> bool:
@@ -128,6 +152,22 @@ async def resume_after_no_leader(trial: Trial) -> None:
     watch.since = trial.proxy.sent.index(message) + 1
     await watch.creation()
     await watch.catch_up()
+
+
+def _is_created(message: Message) -> bool:
+    return any(watch_response(one).created for one in message.frame.responses)
+
+
+async def _report_progress(trial: Trial, created: Once, revision: int) -> None:
+    """Sends a progress response for the watch that `created` has seen."""
+    message = await trial.wait(lambda: created.message, "a WATCH")
+    item = next(one for one in message.frame.responses if watch_response(one).created)
+    progress = watch_response(item)
+    progress.created, progress.header.revision = False, revision
+    responses = [replace(item, body=progress.SerializeToString())]
+    message.connection.deliver(Frame(Opcode.RESPONSES, responses=responses))
+    # This response follows the progress response, so the binding has read it.
+    await trial.expect(trial.adapter.send("get", key=trial.new_key()), value=None)
 
 
 async def _open(trial: Trial, rule: Rule) -> Watch:

@@ -1,0 +1,104 @@
+"""Leases that renew themselves.
+
+The real TTL is long, and the proxy reports a short one. So no lease expires on a slow machine.
+"""
+
+from __future__ import annotations
+
+from itertools import pairwise
+from time import monotonic
+
+from kvnode.base.codes import Kind
+from kvnode.conformance import faults
+from kvnode.conformance.faults import Once, is_request, is_response, when
+from kvnode.conformance.frames import RESPONSE_TYPES
+from kvnode.conformance.proxy import Message
+from kvnode.conformance.rules import Rule, Violation
+from kvnode.conformance.trial import TRIES, Trial
+
+REAL_TTL, REPORTED_TTL = 3600, 2
+
+
+async def renewal(trial: Trial) -> None:
+    """A lease is held for longer than its TTL."""
+    await trial.connect(Rule.RENEW)
+    await _outlives_its_ttl(trial, cut=False)
+
+
+async def lost_renewal(trial: Trial) -> None:
+    """The connection is cut before a renewal reaches the member."""
+    await trial.connect(Rule.RENEW)
+    await _outlives_its_ttl(trial, cut=True)
+
+
+async def revoked(trial: Trial) -> None:
+    """Another client revokes the lease."""
+    await trial.connect(Rule.LEASE_GONE)
+    lease = await Lease(trial).open()
+    await trial.store.revoke(lease.id)
+    await trial.expect(lease.command, lost=True)
+
+
+async def unreachable(trial: Trial) -> None:
+    """No renewal gets a response."""
+    await trial.connect(Rule.LEASE_EXPIRED)
+    lease = await Lease(trial).open()
+    trial.inject(when(is_response(Kind.LEASE_KEEP_ALIVE), faults.drop))
+    await trial.expect(lease.command, lost=True)
+
+
+async def closed(trial: Trial) -> None:
+    """The program ends its lease, which deletes the keys at once."""
+    await trial.connect(Rule.REVOKE)
+    lease = await Lease(trial, reported_ttl=REAL_TTL).open()
+    key = trial.new_key()
+    await trial.store.put(key, lease=lease.id)
+    await trial.expect(trial.adapter.send("revoke", lease=lease.command))
+    if await trial.store.get(key):
+        raise Violation(trial.rule, "LEASE_REVOKE", f"the lease still has its key {key!r}")
+
+
+class Lease:
+    """A lease of the binding. `confirmed` has the times of the responses that gave it a TTL."""
+
+    def __init__(self, trial: Trial, reported_ttl: int = REPORTED_TTL) -> None:
+        self.trial, self.reported_ttl = trial, reported_ttl
+        self.id = 0
+        self.confirmed: list[float] = []
+
+    async def open(self) -> Lease:
+        trial = self.trial
+        trial.inject(self._shorten)
+        # Each lease asks for another TTL, because the referee takes an equal body for a retry.
+        self.command = trial.adapter.send("lease", ttl=REAL_TTL + len(trial.adapter.replies))
+        await trial.expect(self.command, granted=True)
+        return self
+
+    def _shorten(self, message: Message) -> None:
+        for response in message.frame.responses:
+            if response.kind in (Kind.LEASE_GRANT, Kind.LEASE_KEEP_ALIVE) and not response.code:
+                decoded = RESPONSE_TYPES[response.kind].FromString(response.body)
+                if response.kind == Kind.LEASE_GRANT:
+                    self.id = self.id or decoded.ID
+                if self.id == decoded.ID and decoded.TTL > 0:
+                    self.confirmed.append(monotonic())
+                    decoded.TTL = self.reported_ttl
+                    response.body = decoded.SerializeToString()
+
+    async def outlives_its_ttl(self) -> bool:
+        """Whether it is renewed for longer than a TTL, always in time, and not reported as lost."""
+        times, replies = self.confirmed, self.trial.adapter.replies[self.command]
+        await self.trial.wait(
+            lambda: replies or times[-1] - times[0] > REPORTED_TTL, "a LEASE_KEEP_ALIVE")
+        return not replies and all(b - a < REPORTED_TTL for a, b in pairwise(times))
+
+
+async def _outlives_its_ttl(trial: Trial, cut: bool) -> None:
+    for _ in range(TRIES):
+        lease = await Lease(trial).open()
+        if cut:
+            trial.inject(Once(is_request(Kind.LEASE_KEEP_ALIVE), faults.drop_and_cut))
+        if await lease.outlives_its_ttl():
+            return
+    raise Violation(trial.rule, f"each LEASE_KEEP_ALIVE within {REPORTED_TTL} s of the last",
+                    f"{TRIES} leases were renewed too late, or reported as lost")
