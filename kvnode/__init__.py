@@ -12,12 +12,12 @@ __version__ = "0.1.0"
 
 __all__ = [
     "AppliedError", "AsyncClient", "AsyncElection", "AsyncLeadership", "AsyncLease", "AsyncLock",
-    "AsyncMirror", "AsyncTransaction", "AsyncWatch", "CallerError", "Client", "Code",
-    "CompactedError", "Condition", "Credentials", "Election", "Event", "KeyValue", "KvnodeError",
-    "Leadership", "Lease", "Lock", "LockLostError", "Mirror", "Operation", "RequestError",
-    "Stamp", "StoreReplacedError", "Transaction", "UnavailableError", "UncertainError", "Watch",
-    "connect", "create_revision", "delete", "discover", "get", "lease", "mod_revision", "put",
-    "txn", "value", "version",
+    "AsyncMirror", "AsyncRegistration", "AsyncTransaction", "AsyncWatch", "CallerError", "Client",
+    "Code", "CompactedError", "Condition", "Credentials", "Election", "Event", "KeyValue",
+    "KvnodeError", "Leadership", "Lease", "Lock", "LockLostError", "Mirror", "Operation",
+    "Registration", "RequestError", "Stamp", "StoreReplacedError", "Transaction",
+    "UnavailableError", "UncertainError", "Watch", "connect", "create_revision", "delete",
+    "discover", "get", "lease", "mod_revision", "put", "txn", "value", "version",
 ]
 
 TYPE_CHECKING = False
@@ -35,7 +35,16 @@ if TYPE_CHECKING:
         UncertainError,
     )
     from kvnode.client.async_client import AsyncClient
-    from kvnode.client.blocking import Election, Leadership, Lease, Lock, Mirror, Transaction, Watch
+    from kvnode.client.blocking import (
+        Election,
+        Leadership,
+        Lease,
+        Lock,
+        Mirror,
+        Registration,
+        Transaction,
+        Watch,
+    )
     from kvnode.client.client import Client
     from kvnode.client.client import Client as connect
     from kvnode.client.conditions import (
@@ -55,6 +64,7 @@ if TYPE_CHECKING:
     from kvnode.client.lock import AsyncElection, AsyncLeadership, AsyncLock
     from kvnode.client.messages import Condition, Operation
     from kvnode.client.mirror import AsyncMirror
+    from kvnode.client.registration import AsyncRegistration
     from kvnode.client.results import Event, KeyValue, Stamp
     from kvnode.client.transaction import AsyncTransaction
     from kvnode.client.watch import AsyncWatch

@@ -15,6 +15,7 @@ from collections.abc import Callable, Iterable, Mapping
 from datetime import datetime, timedelta
 from functools import lru_cache, partial, wraps
 from inspect import CO_VARARGS, iscoroutinefunction
+from os import PathLike, fspath
 from types import FunctionType
 from typing import Any, TypeVar
 
@@ -39,7 +40,7 @@ class OutOfRangeError(ValueError):
     """A number is too large or too small. `public` puts the argument's name before the message."""
 
 
-def _instance(kind: type, expected: str) -> Check:
+def _instance(kind: type | tuple[type, ...], expected: str) -> Check:
     def check(value: Any) -> Any:
         if not isinstance(value, kind):
             raise wrong_type(expected, value)
@@ -160,6 +161,7 @@ def _credentials(value: Any) -> Credentials:
 
 
 _bool = _instance(bool, "True or False")
+_path = _instance((str, PathLike), "a path")
 _strings = _list_of(_str)
 _bytes = _instance(bytes, "bytes")
 
@@ -189,6 +191,8 @@ CHECKS: dict[str, Check] = {
     "Mapping[Any, SupportsInt]": partial(_mapping, check_item=lease_id),
     "Iterable[tuple[Data, Data]]": _list_of(_pair),
     "str | Sequence[str]": lambda value: value if isinstance(value, str) else _strings(value),
+    "str | PathLike[str]": lambda value: fspath(_path(value)),
+    "str | Probe": lambda value: value if callable(value) else _str(value),
     "str | Token": lambda value: value if callable(value) else _str(value),
 }
 

@@ -19,17 +19,20 @@ from kvnode.client.arguments import public
 from kvnode.client.credentials import Credentials, Login, Token
 from kvnode.client.endpoints import parse_endpoints
 from kvnode.client.link import Link
-from kvnode.client.messages import Data, key_range
+from kvnode.client.messages import Data, as_bytes, key_range
 from kvnode.client.operations import Operations
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Sequence
+    from os import PathLike
     from typing import Any, NoReturn, Self, TypeVar
 
     from kvnode.base.times import When
+    from kvnode.client.health import Probe
     from kvnode.client.lease import AsyncLease
     from kvnode.client.lock import AsyncElection, AsyncLock
     from kvnode.client.mirror import AsyncMirror
+    from kvnode.client.registration import AsyncRegistration
     from kvnode.client.transaction import AsyncTransaction
     from kvnode.client.watch import AsyncWatch, WatchStream
 
@@ -184,16 +187,51 @@ class AsyncClient(Operations):
             self._watches, key, range_end, start_revision, puts, deletes, prev_kv, timeout, stamps
         )._owned_by(self)
 
-    def mirror(self, prefix: Data = b"") -> AsyncMirror:
+    def mirror(
+        self, prefix: Data = b"", *, cache: str | PathLike[str] | None = None
+    ) -> AsyncMirror:
         """Returns a mapping of keys to values that follows the changes in the store.
 
         Open an AsyncClient's mirror with `await` or `async with`.
 
         prefix: the mirror holds the keys that start with these bytes or this str.
+        cache: a file in which the mirror keeps a copy, with mode 0600. If no member responds in
+            time, the mirror starts from it and logs a warning. `stale` and `age` then say so.
         """
         from kvnode.client.mirror import AsyncMirror
+        from kvnode.client.mirror_cache import MirrorCache
 
-        return AsyncMirror(self._watches, prefix)._owned_by(self)
+        file = MirrorCache(str(cache), as_bytes(prefix), self.endpoints) if cache else None
+        return AsyncMirror(self._watches, prefix, file)._owned_by(self)
+
+    def register(
+        self, name: str, address: str, *, check: str | Probe | None = None, ttl: int = 10,
+        interval: float = 2.0, check_timeout: float = 5.0, dns: str = "", dns_path: str = "/skydns",
+    ) -> AsyncRegistration:
+        """Announces a service while its check passes, until the result is closed.
+
+        Open an AsyncClient's registration with `await` or `async with`.
+
+        name: the service. The key is NAME/ADDRESS, and etcd's gRPC resolver finds etcd:///NAME.
+        address: HOST:PORT, at which others reach this instance.
+        check: an http:// or https:// URL that must answer with 2xx, a shell command that must exit
+            with 0, or a function that must return a true value. A plain function runs in a thread.
+        ttl: the entry goes this many seconds after its process dies.
+        interval: the seconds between checks. A missing entry is written again after each one.
+        check_timeout: a check has failed if it takes more seconds than this.
+        dns: a name such as "web.example.com", under which CoreDNS finds the service too.
+        dns_path: the `path` of CoreDNS's etcd plugin.
+
+        Errors: RequestError if the server refuses the first attempt. A failed check or an outage is
+        no error: see `registered`.
+        """
+        from kvnode.client.health import HealthCheck
+        from kvnode.client.registration import AsyncRegistration, entry_for
+
+        return AsyncRegistration(
+            self._link, entry_for(name, address, dns, dns_path, ttl),
+            None if check is None else HealthCheck(check, check_timeout), ttl, interval,
+            self.timeout or TIMEOUT_SECONDS)._owned_by(self)
 
     def lease(
         self, ttl: int = 60, *, id: int = 0, on_lost: Callable[[AsyncLease], object] | None = None

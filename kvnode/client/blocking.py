@@ -23,6 +23,7 @@ from kvnode.client.lease import AsyncLease
 from kvnode.client.lock import AsyncElection, AsyncLeadership, AsyncLock
 from kvnode.client.messages import Condition, Data
 from kvnode.client.mirror import AsyncMirror, MirrorView
+from kvnode.client.registration import AsyncRegistration
 from kvnode.client.resource import AsyncResource, ClientPart
 from kvnode.client.results import Event, KeyValue
 from kvnode.client.threads import job_starter
@@ -179,6 +180,12 @@ class Lease(_Opened[AsyncLease]):
 
     def __int__(self) -> int:
         return self.id
+
+
+@same_help(AsyncRegistration)
+class Registration(_Opened[AsyncRegistration]):
+    key = _Forwarded[str]("The entry's key, NAME/ADDRESS.")
+    registered = _Forwarded[bool]("Whether this instance's entry is in the store.")
 
 
 @public

@@ -26,11 +26,21 @@ from kvnode.client.threads import in_thread
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Callable, Coroutine, Iterator, Sequence
+    from os import PathLike
     from typing import Any, Concatenate, NoReturn, ParamSpec, Self, TypeVar
 
     from kvnode.base.times import When
-    from kvnode.client.blocking import Election, Lease, Lock, Mirror, Transaction, Watch
+    from kvnode.client.blocking import (
+        Election,
+        Lease,
+        Lock,
+        Mirror,
+        Registration,
+        Transaction,
+        Watch,
+    )
     from kvnode.client.credentials import Credentials, Token
+    from kvnode.client.health import Probe
     from kvnode.client.messages import Data
 
     P = ParamSpec("P")
@@ -137,10 +147,21 @@ class Client:
             puts=puts, deletes=deletes, prev_kv=prev_kv, stamps=stamps, timeout=timeout))
 
     @same_help(AsyncClient.mirror)
-    def mirror(self, prefix: Data = b"") -> Mirror:
+    def mirror(self, prefix: Data = b"", *, cache: str | PathLike[str] | None = None) -> Mirror:
         from kvnode.client.blocking import Mirror
 
-        return Mirror(self._background, partial(self._async.mirror, prefix))
+        return Mirror(self._background, partial(self._async.mirror, prefix, cache=cache))
+
+    @same_help(AsyncClient.register)
+    def register(
+        self, name: str, address: str, *, check: str | Probe | None = None, ttl: int = 10,
+        interval: float = 2.0, check_timeout: float = 5.0, dns: str = "", dns_path: str = "/skydns",
+    ) -> Registration:
+        from kvnode.client.blocking import Registration
+
+        return Registration(self._background, partial(
+            self._async.register, name, address, check=check, ttl=ttl, interval=interval,
+            check_timeout=check_timeout, dns=dns, dns_path=dns_path))
 
     @same_help(AsyncClient.lease)
     def lease(

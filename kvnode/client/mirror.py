@@ -8,31 +8,43 @@ Invariants:
      a signal handler could find held.
   2. If the history that a mirror needs was compacted, or the store was replaced, it reads the range
      again and reports the differences as events.
+  3. A mirror starts from its cache only if no member responds, never after a refusal. It then reads
+     the whole range as soon as it can, because the cache may be from another history.
 """
 
 from __future__ import annotations
 
 import asyncio
 import logging
+import time
 from collections import OrderedDict
 from collections.abc import AsyncIterator, ItemsView, Iterator, Mapping, ValuesView
 from contextlib import suppress
+from functools import partial
 from typing import Any, Self, TypeVar, overload
 from weakref import WeakSet
 
 from kvnode.base.codes import Kind
-from kvnode.base.errors import CompactedError, StoreReplacedError
+from kvnode.base.errors import CallerError, CompactedError, StoreReplacedError, UnavailableError
 from kvnode.client.arguments import public
 from kvnode.client.futures import wait_next
 from kvnode.client.messages import Data, as_bytes, prefix_range, range_request
+from kvnode.client.mirror_cache import Contents, MirrorCache
 from kvnode.client.resource import AsyncResource
 from kvnode.client.results import Event, Header, KeyValue
+from kvnode.client.threads import in_thread
 from kvnode.client.watch import AsyncWatch, WatchStream, event_timeout
 
 PAGE_KEYS = 1000
 """Keys per request while reading the range."""
 PAUSE_SECONDS = 5.0
 """The pause after an error. Even a refusal is retried, because permissions may be restored."""
+CACHE_WAIT_SECONDS = 5.0
+"""How long a client without a timeout waits for the store before it uses the cache."""
+SAVE_PAUSE_SECONDS = 1.0
+"""The pause after writing the cache."""
+REFRESH_SECONDS = 600.0
+"""A cache is written this often without a change, to record that it is still current."""
 
 T = TypeVar("T")
 
@@ -53,6 +65,16 @@ class MirrorView(Mapping[Data, bytes]):
         """Whether changes are arriving. If not, the contents may be stale until it reconnects."""
         watch = self._source()._watch
         return watch is not None and watch.connected
+
+    @property
+    def stale(self) -> bool:
+        """Whether the contents come from the cache file, because the store has not responded."""
+        return self._source()._stale
+
+    @property
+    def age(self) -> float:
+        """How many seconds ago stale contents were last known to be current. Otherwise 0."""
+        return max(0.0, time.time() - self._source()._current_at) if self.stale else 0.0
 
     def __getitem__(self, key: Data) -> bytes:
         kv = self._source()._kvs.get(as_bytes(key))
@@ -110,7 +132,9 @@ class AsyncMirror(MirrorView, AsyncResource):
     thread. A closed mirror keeps its contents, and its `changes` iterators end.
     """
 
-    def __init__(self, watches: WatchStream, prefix: Data) -> None:
+    _saves_changes = True
+
+    def __init__(self, watches: WatchStream, prefix: Data, cache: MirrorCache | None) -> None:
         self._revision = 0
         self._kvs: dict[bytes, KeyValue | None] = {}     # None marks a key that is being deleted
         self._count = 0
@@ -118,9 +142,16 @@ class AsyncMirror(MirrorView, AsyncResource):
         self._link = watches.link
         self._watches = watches
         self._key, self._range_end = prefix_range(prefix)
+        self._name = as_bytes(prefix).decode(errors="replace")
         self._watch: AsyncWatch | None = None
         self._task: asyncio.Task[None] | None = None
         self._started = asyncio.Event()     # the first attempt to follow the store has ended
+        self._changed = asyncio.Event()     # since `_take`
+        self._current_at = 0.0              # when the contents were last known to be current
+        self._stale = False
+        self._cache = cache
+        self._saver: asyncio.Task[None] | None = None
+        self._writing: asyncio.Future[None] | None = None
 
     def _source(self) -> AsyncMirror:
         return self
@@ -128,7 +159,7 @@ class AsyncMirror(MirrorView, AsyncResource):
     async def open(self) -> Self:
         """Reads the keys, and starts to follow their changes. Idempotent."""
         if self._task is None or self._task.done():
-            self._start(await self._load(self._watches.timeout))
+            self._start(await self._load_first())
             try:
                 await self._wait_started()
             except BaseException:
@@ -140,7 +171,7 @@ class AsyncMirror(MirrorView, AsyncResource):
         """Stops following the store. Idempotent. Errors: none."""
         if self._task is not None and not self._task.done() and not self._link.inherited:
             self._task.cancel()
-            await asyncio.wait([self._task])
+            await asyncio.wait(filter(None, (self._task, self._saver)))
 
     def changes(self, timeout: float | None = None) -> AsyncChanges:
         """Returns the events from now on. A slow reader gets only the newest one for each key.
@@ -161,6 +192,10 @@ class AsyncMirror(MirrorView, AsyncResource):
         self._started = asyncio.Event()
         self._task = self._link.spawn(self._follow(loaded))
         self._task.add_done_callback(self._on_stopped)
+        if self._cache and self._saves_changes:
+            self._saver = self._link.spawn(self._save_changes(self._cache))
+        if self._stale:
+            self._started.set()
 
     def _stop_soon(self) -> None:
         """Stops following the store. Any thread may call this."""
@@ -174,6 +209,8 @@ class AsyncMirror(MirrorView, AsyncResource):
 
     def _on_stopped(self, _: object) -> None:
         self._started.set()
+        if self._saver is not None and not self._saver.cancelling():
+            self._saver.cancel()
         for reader in list(self._readers):
             reader._end()
 
@@ -181,6 +218,7 @@ class AsyncMirror(MirrorView, AsyncResource):
         """Reads the range again in a forked child, whose copy may be hours old."""
         self._watches, self._link = watches, watches.link
         self._kvs = {key: kv for key, kv in self._kvs.items() if kv is not None}
+        self._changed, self._writing = asyncio.Event(), None
         for reader in self._readers:
             reader._changed = asyncio.Event()
         if self._task is not None and not self._task.done():
@@ -237,6 +275,9 @@ class AsyncMirror(MirrorView, AsyncResource):
             for key in self._kvs.keys() - found.keys()
         ]
         self._apply(events, revision)
+        if self._stale:
+            self._stale = False
+            logging.getLogger("kvnode").info("the keys under %r are current again", self._name)
         return headers[0]
 
     def _apply(self, events: list[Event], revision: int) -> None:
@@ -253,6 +294,69 @@ class AsyncMirror(MirrorView, AsyncResource):
         self._count, self._revision = len(self._kvs), revision
         for reader in list(self._readers):
             reader._add(events)
+        self._current_at = time.time()
+        self._changed.set()
+
+    # --- the cache --------------------------------------------------------------------------------
+
+    async def _load_first(self) -> Header | None:
+        """Like `_load`. Returns None if it has read the cache instead."""
+        timeout = self._watches.timeout
+        if self._cache is None:
+            return await self._load(timeout)
+        try:
+            header = await self._load(CACHE_WAIT_SECONDS if timeout is None else timeout)
+        except UnavailableError as outage:
+            try:
+                kvs, self._revision, self._current_at = await in_thread(self._cache.load)
+            except CallerError as error:
+                raise UnavailableError(f"{outage}; and {error}") from None
+            self._kvs, self._count, self._stale = {kv.key: kv for kv in kvs}, len(kvs), True
+            logging.getLogger("kvnode").warning(
+                "the keys under %r are stale: the cache %s has revision %d, and is %s old (%s)",
+                self._name, self._cache.path, self._revision, _in_words(self.age), outage)
+            return None
+        if self._saves_changes:
+            await self._save(self._take())
+        return header
+
+    def _take(self) -> Contents:
+        self._changed.clear()
+        if self.connected:
+            self._current_at = time.time()
+        return Contents(list(filter(None, self._kvs.values())), self._revision, self._current_at)
+
+    async def _wait_change(self, seconds: float) -> None:
+        with suppress(TimeoutError):
+            async with asyncio.timeout(seconds):
+                await self._changed.wait()
+
+    async def _save(self, contents: Contents) -> None:
+        if self._cache is not None and not self._stale:
+            self._writing = asyncio.ensure_future(in_thread(partial(self._cache.save, contents)))
+            await asyncio.shield(self._writing)
+
+    async def _save_changes(self, cache: MirrorCache) -> None:
+        try:
+            while True:
+                await self._wait_change(REFRESH_SECONDS)
+                await self._save(self._take())
+                await asyncio.sleep(SAVE_PAUSE_SECONDS)
+        except asyncio.CancelledError:
+            if self._writing is not None:
+                await asyncio.wait([self._writing])
+            if not self._stale:
+                cache.save(self._take())    # no thread can start while Python exits
+            raise
+
+
+def _in_words(seconds: float) -> str:
+    """Returns text such as 3d4h, 2h0m, 5m10s or 7s."""
+    minutes, rest = divmod(round(seconds), 60)
+    hours, minutes = divmod(minutes, 60)
+    if hours:
+        return f"{hours // 24}d{hours % 24}h" if hours >= 24 else f"{hours}h{minutes}m"
+    return f"{minutes}m{rest}s" if minutes else f"{rest}s"
 
 
 class AsyncChanges(AsyncIterator[Event]):

@@ -18,7 +18,8 @@ from tests.support.node import Node
 
 CLASSES = [
     getattr(kvnode, style + name) for style in ("", "Async") for name in (
-        "Client", "Watch", "Mirror", "Lease", "Lock", "Leadership", "Election", "Transaction")]
+        "Client", "Watch", "Mirror", "Lease", "Lock", "Leadership", "Election", "Transaction",
+        "Registration")]
 
 
 def public_functions() -> Iterator[Any]:
