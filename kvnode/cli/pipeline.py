@@ -297,7 +297,9 @@ def blame(args: Args) -> None:
 
 @client_command(
     "", *_TARGET_FLAGS,
-    Flag("format", "jsonl, yaml, json or files  [by extension, or jsonl]", None, "WORD"),
+    Flag("format", "jsonl, yaml, json, env, properties or files  [by extension, or jsonl]", None,
+         "WORD"),
+    Flag("allow", "For env, protected variables that keys may set", "", "NAMES", repeats=True),
     Flag("output o", "File to write, or a new folder for --format files  [-]", "-", "PATH"),
     _LISTS,
     when("rev at", f"Export the keys as they were at {_A_WHEN}"),
@@ -318,7 +320,7 @@ def export(args: Args) -> None:
         display.exported(pipeline.export(
             client, sys.stdout.buffer if args.output == "-" else args.output, prefix=args.prefix,
             format=args.format, revision=args.rev, exclude=_patterns(args),
-            lists=args.lists or "json", progress=display.progress))
+            lists=args.lists or "json", allow=args.allow.split(","), progress=display.progress))
 
 
 @client_command(

@@ -1,7 +1,8 @@
-"""Writes one revision of a prefix as JSONL, YAML, JSON or a folder of files.
+"""Writes one revision of a prefix as JSONL, YAML, JSON, env, properties or a folder of files.
 
 Names are relative to the prefix. Importing the output with the same prefix and format gives the
 same keys and values. If a format cannot promise that, the export fails before it writes anything.
+Only env and properties change names, into those that programs expect.
 """
 
 from __future__ import annotations
@@ -23,6 +24,7 @@ from kvnode.pipeline.errors import PipelineError
 from kvnode.pipeline.files import PathName
 from kvnode.pipeline.finding import is_bookkeeping
 from kvnode.pipeline.formats import detection
+from kvnode.pipeline.formats.assignments import encode_env, encode_properties
 from kvnode.pipeline.formats.jsonl import encode_line
 from kvnode.pipeline.formats.writing import encode_document
 from kvnode.pipeline.keys import Exclusions, as_folder, key_below, printable
@@ -32,7 +34,7 @@ from kvnode.pipeline.spool import Spool
 from kvnode.storage.files import private
 from kvnode.storage.whole_file import whole_file
 
-FORMATS = ("jsonl", "yaml", "json", "files")
+FORMATS = ("jsonl", "yaml", "json", "env", "properties", "files")
 _DEPTH_MAX = 100
 _FAULTS_MAX = 20
 _FILE_NAME_BYTES_MAX = 255
@@ -50,15 +52,16 @@ class Exported:
 def export(
     client: Client, output: PathName | BinaryIO, *, prefix: Data = "", format: str | None = None,
     revision: When = 0, exclude: Data | Iterable[Data] = (), lists: str = "json",
-    progress: Progress = no_progress,
+    allow: Iterable[str] = (), progress: Progress = no_progress,
 ) -> Exported:
     """Writes the keys under a prefix, except those with a lease.
 
     output: a binary file or a path. A path appears only when it is complete, and only its owner can
         read it. For the format `files` it is a folder, which must be new or empty.
-    format: jsonl, yaml, json or files. The default follows the path's extension, or is jsonl.
+    format: one of FORMATS. The default follows the path's extension, or is jsonl.
     revision: the revision or the time to export, or 0 for the current one.
     lists: how the keys hold lists, as for `Files`. YAML and JSON get them back as lists.
+    allow: for env, the protected variables that keys may set, such as PATH.
     exclude, progress: as for `plan`.
 
     Errors: PipelineError if the format cannot hold a key; OSError; the client's errors.
@@ -75,7 +78,7 @@ def export(
     collector = Collector(prefix, progress)
     revision = read_store(Store(client, revision=revision), Exclusions(prefix, exclude), collector)
     contents = collector.finish()
-    if format != "jsonl":
+    if format in ("yaml", "json", "files"):
         _check_tree(contents.records, prefix, _file_fault if format == "files" else _text_fault)
     records = _with_progress(contents.records, progress)
     if format == "files":
@@ -85,6 +88,10 @@ def export(
               else nullcontext(output)) as file:
             if format == "jsonl":
                 file.writelines(encode_line(prefix, one.key, one.value) for one in records)
+            elif format == "env":
+                file.write(encode_env(records, prefix, allow))
+            elif format == "properties":
+                file.write(encode_properties(records, prefix))
             else:
                 file.write(encode_document(records, prefix, format, lists))
     return Exported(revision, contents.records.item_count, contents.leased)

@@ -31,7 +31,8 @@ PAGES = [ROOT / name for name in (
     "docs/load-testing.md", "docs/benchmarks.md", "docs/deploy.md", "docs/console.md",
     "docs/pipelines.md", "docs/snapshots.md", "docs/archive.md", "docs/tour.md")]  # fmt: skip
 PAGES += sorted((ROOT / "docs" / "design").glob("*.md"))
-PAGES += [ROOT / "docs" / "conformance.md", *sorted(ROOT.glob("bindings/*/README.md"))]
+PAGES += [ROOT / "docs" / "conformance.md", ROOT / "docs" / "following.md"]
+PAGES += sorted(ROOT.glob("bindings/*/README.md"))
 DURATIONS = (("h", 3600), ("m", 60), ("s", 1))
 
 

@@ -1,19 +1,23 @@
-"""Reads the formats with one assignment per line: .env and Java's .properties.
+"""Reads and writes the formats with one assignment per line: .env and Java's .properties.
 
-Names and values are stored as written. `${X}` is not expanded, and dots stay dots.
+An import stores names and values as written. `${X}` is not expanded, and dots stay dots.
 """
 
 from __future__ import annotations
 
 import io
 import re
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from itertools import accumulate, chain
 
 import javaproperties
 from dotenv.parser import parse_stream
 
-from kvnode.pipeline.collector import Collector
+from kvnode.base.errors import CallerError
+from kvnode.follow.variables import as_variables
+from kvnode.pipeline.collector import Collector, Record
+from kvnode.pipeline.errors import PipelineError
+from kvnode.pipeline.keys import printable
 
 _NOT_PROPERTIES = re.compile(rb"\0|^<{7} ", re.MULTILINE)
 """The parser accepts any bytes, and would make keys of these."""
@@ -84,3 +88,44 @@ def _logical_lines(text: str, first: int) -> Iterator[tuple[int, str]]:
         else:
             yield number - len(parts), "".join([*parts, line])
             parts = []
+
+
+def encode_env(records: Iterable[Record], prefix: bytes, allow: Iterable[str]) -> bytes:
+    """Encodes the variables that `kvnode exec` would set. Errors: PipelineError."""
+    try:
+        variables = as_variables(prefix, ((one.key, one.value) for one in records), allow)
+    except CallerError as error:
+        raise PipelineError(str(error)) from None
+    return b"".join(b"%s=%s\n" % (name, _quote(name, value)) for name, value in variables.items())
+
+
+def _quote(name: bytes, value: bytes) -> bytes:
+    """Quotes a value so that a shell and the parser of .env both read it back."""
+    if re.fullmatch(rb"[\w@%+=:,./-]*", value):
+        return value
+    if not re.search(rb"'|\\\\|\\\Z", value):
+        return b"'%s'" % value
+    if not re.search(rb"[$`]", value):
+        return b'"%s"' % re.sub(rb'["\\]', rb"\\\g<0>", value)
+    raise PipelineError(
+        f"the value of {name.decode()} has $ or ` as well as a quote or a backslash, and readers "
+        "of env files disagree about that; use `kvnode exec`, or --exclude its key")
+
+
+def encode_properties(records: Iterable[Record], prefix: bytes) -> bytes:
+    """Encodes records in ASCII. The name a/b becomes a.b. Errors: PipelineError."""
+    keys: dict[bytes, bytes] = {}
+    lines = []
+    for record in records:
+        key, name = record.key, record.key.removeprefix(prefix).lstrip(b"/").replace(b"/", b".")
+        if not name:
+            raise PipelineError(f"the key {printable(key)} has no name; --exclude it")
+        if keys.setdefault(name, key) != key:
+            raise PipelineError(f"{printable(keys[name])} and {printable(key)} would both be the "
+                                f"property {printable(name)}; --exclude one of them")
+        try:
+            lines.append(javaproperties.join_key_value(name.decode(), record.value.decode()))
+        except UnicodeDecodeError:
+            raise PipelineError(
+                f"the key {printable(key)} or its value is not UTF-8; --exclude it") from None
+    return "".join(f"{line}\n" for line in lines).encode()

@@ -1,0 +1,68 @@
+"""Turns keys into environment variables. Callers: cli/follow, pipeline/formats/assignments.
+
+Below the prefix /shop/, the key /shop/db/max-size becomes DB_MAX_SIZE.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterable
+from fnmatch import translate
+
+from kvnode.base.errors import CallerError
+
+PROTECTED = """
+    PATH CDPATH HOME SHELL IFS ENV BASH_* BASHOPTS SHELLOPTS PS[0-4] PROMPT_COMMAND ZDOTDIR TMPDIR
+    EDITOR VISUAL PAGER BROWSER LESSOPEN LESSCLOSE XDG_* GIT_SSH* GIT_CONFIG* GIT_EXEC_PATH
+    GIT_ASKPASS GIT_EXTERNAL_DIFF GIT_PROXY_COMMAND GIT_EDITOR GIT_PAGER SSH_ASKPASS
+    LD_* DYLD_* GLIBC_TUNABLES MALLOC_* GCONV_PATH LOCPATH NLSPATH HOSTALIASES LOCALDOMAIN
+    RES_OPTIONS OPENSSL_* SSL_CERT_FILE SSL_CERT_DIR SSLKEYLOGFILE *_CA_BUNDLE
+    HTTP_PROXY HTTPS_PROXY ALL_PROXY PYTHON[!_]* PERL5* PERLLIB RUBYOPT RUBYLIB GEM_HOME GEM_PATH
+    BUNDLE_GEMFILE NODE_OPTIONS NODE_PATH NODE_EXTRA_CA_CERTS NODE_TLS_REJECT_UNAUTHORIZED
+    NPM_CONFIG_* JAVA_HOME JAVA_OPTS JAVA_TOOL_OPTIONS *JAVA_OPTIONS CLASSPATH LUA_INIT* LUA_*PATH*
+    PHPRC PHP_INI_SCAN_DIR DOTNET_STARTUP_HOOKS CORECLR_* ERL_*FLAGS ERL_LIBS KVNODE_* ETCDCTL_*
+""".split()  # noqa: SIM905
+"""These choose the code that a program runs, or whom it trusts. Whoever may write a key must not
+get the rights of the program that reads it."""
+_FAULTS_MAX = 20
+
+
+def as_variables(
+    prefix: bytes, pairs: Iterable[tuple[bytes, bytes]], allow: Iterable[str] = ()
+) -> dict[bytes, bytes]:
+    """Returns the variables for (key, value) pairs below `prefix`.
+
+    allow: the protected variables that keys may set. A name may contain *.
+
+    Errors: CallerError, which lists the keys that can't be variables, but never a value.
+    """
+    protected, allowed = _any_of(PROTECTED), _any_of(allow)
+    variables: dict[bytes, bytes] = {}
+    keys: dict[bytes, bytes] = {}
+    faults = []
+    for key, value in pairs:
+        if key.endswith(b"/") and not value:
+            continue    # Consul marks a folder like this
+        name = re.sub(rb"[ -/:-@\[-`{-~]", b"_", key[len(prefix) :].lstrip(b"/")).upper()
+        shown = name.decode("latin-1")
+        if not re.fullmatch(rb"[A-Z_]\w*", name):
+            faults.append(f"{_show(key)}: a name must be ASCII, and must not start with a digit")
+        elif name in keys:
+            faults.append(f"{_show(keys[name])} and {_show(key)} would both set {shown}")
+        elif protected.match(shown) and not allowed.match(shown):
+            faults.append(f"{_show(key)} would set {shown}, which needs --allow {shown}")
+        elif b"\0" in value:
+            faults.append(f"{_show(key)}: a variable can't hold a NUL byte")
+        keys[name], variables[name] = key, value
+    if faults:
+        faults[_FAULTS_MAX:] = ["... and more"] if faults[_FAULTS_MAX:] else []
+        raise CallerError("\n".join(["these keys can't be variables:", *faults]))
+    return variables
+
+
+def _any_of(patterns: Iterable[str]) -> re.Pattern[str]:
+    return re.compile("|".join(map(translate, patterns)) or "$")
+
+
+def _show(key: bytes) -> str:
+    return repr(key.decode(errors="replace"))
