@@ -5,7 +5,7 @@
 set -eu
 missing=
 for pair in ip:iproute2 iptables:iptables strace:strace faketime:faketime protoc:protobuf-compiler \
-    mkfs.ext4:e2fsprogs chromium:chromium age:age zstd:zstd; do
+    mkfs.ext4:e2fsprogs chromium:chromium nginx:nginx age:age zstd:zstd; do
   command -v "${pair%%:*}" >/dev/null || missing="$missing ${pair#*:}"
 done
 [ -n "$missing" ] || exit 0

@@ -6,14 +6,17 @@ import json
 import subprocess
 import time
 from collections.abc import Iterator
+from functools import partial
 from pathlib import Path
 
 import pytest
 
+from kvnode import Client
 from kvnode.proto import rpc_pb2 as pb
 from tests.ecosystem import programs
 from tests.ecosystem.conftest import Target
 from tests.ecosystem.suite import Result, add_result, need
+from tests.support.commands import in_background
 from tests.support.dns_client import NXDOMAIN, SRV, TXT, A, ask
 from tests.support.process import free_ports
 from tests.support.watch_stream import Kv, dial
@@ -46,25 +49,25 @@ def dns(server: Target, tmp_path: Path) -> Iterator[int]:
         process.wait()
 
 
+def expect_answer(dns: int, name: str, kind: int, expected: tuple[int, list[str]]) -> None:
+    found, deadline = None, time.monotonic() + ANSWER_SECONDS_MAX
+    while time.monotonic() < deadline:
+        try:
+            found = ask(dns, name, kind)
+        except OSError as error:
+            found = error  # it isn't up yet
+        if found == expected:
+            return
+        time.sleep(0.05)
+    raise AssertionError(f"{name} of type {kind}: {found}, expected {expected}")
+
+
 def test_names(server: Target, dns: int) -> None:
     begun, kv = time.monotonic(), Kv(channel := dial(server.endpoint))
     for key, record in RECORDS.items():
         kv.put(key.encode(), json.dumps(record).encode())
 
-    def expect(name: str, kind: int, expected: tuple[int, list[str]]) -> None:
-        found, deadline = None, time.monotonic() + ANSWER_SECONDS_MAX
-        while time.monotonic() < deadline:
-            try:
-                found = ask(dns, name, kind)
-            except OSError as error:
-                found = error  # it isn't up yet
-                time.sleep(0.05)
-                continue
-            if found == expected:
-                return
-            time.sleep(0.05)
-        raise AssertionError(f"{name} of type {kind}: {found}, expected {expected}")
-
+    expect = partial(expect_answer, dns)
     expect("x1.web.node.test", A, (0, ["10.0.0.1"]))
     expect("web.node.test", A, (0, ["10.0.0.1", "10.0.0.2"]))
     expect("web.node.test", SRV, (0, ["x1.web.node.test:8080", "x2.web.node.test:8081"]))
@@ -75,3 +78,15 @@ def test_names(server: Target, dns: int) -> None:
     expect("x2.web.node.test", A, (NXDOMAIN, []))
     channel.close()
     add_result(Result("coredns 1.15.0", server.name, ok=7, seconds=time.monotonic() - begun))
+
+
+def test_registered_services(server: Target, dns: int) -> None:
+    expect = partial(expect_answer, dns, "api.shop.test")
+    with Client(server.url, timeout=60) as client:
+        with (client.register("api", "10.0.0.1:80", dns="API.shop.test."),
+              in_background(server.url, "register api 10.0.0.2:81 --dns api.shop.test") as command):
+            expect(A, (0, ["10.0.0.1", "10.0.0.2"]))
+            expect(SRV, (0, ["10-0-0-1-80.api.shop.test:80", "10-0-0-2-81.api.shop.test:81"]))
+            command.stop()
+            expect(A, (0, ["10.0.0.1"]))
+        expect(A, (NXDOMAIN, []))

@@ -1,0 +1,24 @@
+"""Checks that etcd's gRPC resolver finds what `kvnode register` and `client.register` announce."""
+
+from __future__ import annotations
+
+from contextlib import ExitStack
+
+from kvnode import Client
+from tests.ecosystem import programs
+from tests.ecosystem.conftest import Target
+from tests.ecosystem.suite import need
+from tests.support.commands import in_background
+from tests.support.process import Server
+
+
+def test_a_grpc_client_follows_a_registered_service(server: Target) -> None:
+    program = need(programs.go, "go", "resolve")
+    with ExitStack() as stack:
+        caller = stack.enter_context(Server([str(program), server.endpoint, "shop/api"], bool))
+        _, first, second = caller.tail[0].split()
+        with in_background(server.url, f"register shop/api {first} --ttl 600"):
+            caller.wait_line(f"reached {first}")
+        client = stack.enter_context(Client(server.url, timeout=60))
+        with client.register("shop/api", second):
+            caller.wait_line(f"reached {second}")

@@ -1,0 +1,1 @@
+"""Tests of `kvnode render`, `exec` and `register`, and of the cache file."""
