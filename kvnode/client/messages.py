@@ -143,7 +143,8 @@ def range_request(
     """Encodes an etcdserverpb.RangeRequest. ORDERS and SORT_TARGETS list the sort options."""
     added = STAMPS if stamps else b""
     if not isinstance(revision, int):
-        revision, added = 0, added + encode_fields([(1001, time_field(revision))])
+        added += encode_fields([(1001, time_field(revision))])
+        revision = 0
     return codec.encode_range(
         as_bytes(key),
         as_bytes(range_end),
