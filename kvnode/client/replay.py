@@ -1,13 +1,18 @@
 """Reads the stored events of a range up to now, through a watch that ends. Caller: operations.
 
 Only a progress notification can tell that no further event is stored, so the watch asks for them.
+
+While a revision above --max-client-bytes is on its way, the node refuses this client's requests. A
+refused request for progress ends the watch after that revision. A new watch then continues.
 """
 
 from __future__ import annotations
 
 from collections.abc import AsyncIterator
+from contextlib import suppress
 
-from kvnode.base.codes import Kind
+from kvnode.base.codes import Code, Kind
+from kvnode.base.errors import RequestError
 from kvnode.client.link import Link
 from kvnode.client.messages import range_request
 from kvnode.client.results import Event
@@ -24,15 +29,31 @@ async def replay(
     probe = range_request(key, count_only=True)
     last = (await link.request(Kind.RANGE, probe, timeout)).revision
     stream = WatchStream(link, timeout, shared=False)
-    async with AsyncWatch(stream, key, range_end, start_revision, stamps=stamps) as watch:
-        while watch.revision < last:
+    while True:
+        async with AsyncWatch(stream, key, range_end, start_revision, stamps=stamps) as watch:
             try:
-                events = await watch.take(_QUIET_SECONDS)
-            except TimeoutError:
-                if watch.connected:
-                    stream.request_progress()
-                # A watch would wait for ever if the cluster is down. This read fails instead.
-                await link.request(Kind.RANGE, probe, timeout)
-            else:
-                if events := [event for event in events if event.kv.mod_revision <= last]:
-                    yield events
+                while watch.revision < last:
+                    events = await _take(watch, stream, probe)
+                    if events := [event for event in events if event.kv.mod_revision <= last]:
+                        yield events
+                return
+            except RequestError as error:
+                if error.code != Code.TOO_MANY_REQUESTS or watch.revision < start_revision:
+                    raise
+            start_revision = watch.revision + 1
+
+
+async def _take(watch: AsyncWatch, stream: WatchStream, probe: bytes) -> list[Event]:
+    """Returns the next events. If none arrive soon, it asks for progress and returns none."""
+    with suppress(TimeoutError):
+        return await watch.take(_QUIET_SECONDS)
+    if watch.connected:
+        if watch._partial:      # a large revision is arriving
+            return []
+        stream.request_progress()
+    try:    # A watch would wait for ever if the cluster is down. This read fails instead.
+        await stream.link.request(Kind.RANGE, probe, stream.timeout)
+    except RequestError as error:
+        if error.code != Code.TOO_MANY_REQUESTS:
+            raise
+    return []

@@ -215,6 +215,18 @@ def test_every_revision_of_a_change_gets_its_message(
         plan.apply(message="x" * (limits.MESSAGE_BYTES_MAX + 1))
 
 
+def test_history_of_a_revision_above_the_clients_memory_limit(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Each event repeats the message. Until they are read, the node refuses this client."""
+    monkeypatch.setattr("kvnode.client.replay._QUIET_SECONDS", 0.001)
+    with (Node(tmp_path / "data", f"--max-client-bytes={4 << 20}") as node,
+          kvnode.connect(f"http://{node.address}", 60) as client):
+        client.publish(dict.fromkeys(map(str, range(15_000)), ""), message="m" * 1000)
+        client.put("last")
+        assert [one.added for one in pipeline.history(client).revisions] == [1, 15_000]
+
+
 @on_etcd
 def test_on_etcd_all_is_unknown(store: StoreUnderTest) -> None:
     write_files(".", {"1.env": "a=1"})
