@@ -241,7 +241,8 @@ def test_a_rollback_in_the_console(store: StoreUnderTest, member: bool) -> None:
             with pytest.raises(UncertainError):
                 history.rollback(Key(b"/p/"), to, previewed)
         else:
-            assert history.rollback(Key(b"/p/"), to, previewed) == {"done": True, "message_lost": False}
+            assert history.rollback(Key(b"/p/"), to, previewed) == {
+                "done": True, "message_lost": False}
 
 
 @pytest.mark.parametrize(("what", "status"), [("response", UNKNOWN), ("nothing", PARTIAL)])
