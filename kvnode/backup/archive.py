@@ -39,6 +39,7 @@ PART_BYTES = 8 * MIB
 ABANDONED_SECONDS = 86_400.0
 _MANIFEST = ".json"
 _NAME = re.compile(r"\d{4}-\d\d-\d\dT\d{6}Z-[0-9a-f]{4}")
+HISTORY = re.compile(r"[0-9]{4,18}-[0-9a-f]{1,16}")
 _PART = re.compile("[0-9]+" + SUFFIX)
 
 
@@ -80,7 +81,8 @@ def _decode_manifest(name: str, data: bytes) -> Backup:
     if not (
         backup.name == name
         and all(type(number) is int and 0 <= number < 1 << 63 for number in numbers)
-        and all(str.isprintable(text) for text in (backup.cluster, backup.version, backup.history))
+        and all(str.isprintable(text) for text in (backup.cluster, backup.version))
+        and (backup.history == "" or HISTORY.fullmatch(backup.history))
         and all(_PART.fullmatch(part) and part.startswith(f"{at:05}-")
                 for at, part in enumerate(backup.parts))
     ):

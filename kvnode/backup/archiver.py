@@ -102,7 +102,7 @@ class Archiver:
                 async with self._connect_watch(turn) as client:
                     await self._follow(client, failures)
             except (KvnodeError, OSError) as error:
-                self._log(f"the watch has ended: {error or 'no member responds'}")
+                self._log(f"the watch has ended: {str(error) or 'no member responds'}")
             turn += 1
             failures = failures + 1 if stored_at == self._stored_at else 0
             await asyncio.sleep(follower.TICK_SECONDS * min(failures, 10) / 4)

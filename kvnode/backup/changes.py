@@ -31,7 +31,7 @@ from collections.abc import Callable, Iterable, Iterator, Mapping
 from concurrent.futures import Future, ThreadPoolExecutor
 from typing import NamedTuple, TypeVar
 
-from kvnode.backup.archive import Archive
+from kvnode.backup.archive import HISTORY, Archive
 from kvnode.backup.packing import SUFFIX
 from kvnode.backup.storage import Storage
 from kvnode.base.errors import CorruptionError, DecodeError, NewerFormatError
@@ -44,7 +44,6 @@ DATA_BYTES_MAX = (1 << 31) - 1      # the limit of a protobuf message
 AHEAD = 8
 """So many files or folders are fetched at once, because an object store takes long for each."""
 
-_HISTORY = re.compile(r"([0-9]{4,18})-([0-9a-f]{1,16})")
 _HOUR = re.compile(r"[0-9]{4}-[0-9]{2}-[0-9]{2}T[0-9]{2}")
 _FILE = re.compile("([0-9]{1,19})-" * 4 + "([0-9a-f]{8})(-late)?-[0-9a-f]{8}" + SUFFIX)
 
@@ -125,7 +124,7 @@ def _number_of(history: str) -> int:
 
 def list_histories(storage: Storage) -> list[str]:
     """Returns the names of the histories, oldest first."""
-    return sorted(filter(_HISTORY.fullmatch, storage.listing(ROOT).folders),
+    return sorted(filter(HISTORY.fullmatch, storage.listing(ROOT).folders),
                   key=lambda history: (_number_of(history), history))
 
 

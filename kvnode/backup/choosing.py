@@ -18,6 +18,7 @@ from kvnode.backup.periods import (
     list_periods,
     period_at,
     period_with,
+    stranded,
 )
 from kvnode.base.errors import CorruptionError
 from kvnode.etcd_files.source import Source
@@ -72,9 +73,11 @@ def choose(
         return point_in(period, period.revision_at(time_ms), time_ms)
     if any(one.first <= revision <= one.last for one in periods):
         return point_in(period_with(periods, revision), revision)
+    if not revision and stranded(archive, backups[-1:], periods):
+        raise CorruptionError(f"{missing_after(backups[-1])}; give its name to restore it alone")
     if periods and not revision:
         newest = max(periods, key=lambda one: one.end_ms)
-        if backups[-1].taken * 1000 <= newest.end_ms:
+        if all(one.history or one.taken * 1000 <= newest.end_ms for one in backups):
             return _end_of(newest, periods)
     return _among_snapshots(backups, revision)
 
@@ -110,3 +113,8 @@ def missing_files(period: Period) -> str:
     """Describes the damage of a period whose `resumes` is set."""
     return (f"the files for the revisions {period.last + 1} to {period.resumes - 1} of history "
             f"{period.history} are missing")
+
+
+def missing_after(snapshot: Backup) -> str:
+    """Describes the damage around a stranded snapshot."""
+    return f"the change files that continue backup {snapshot.name} are missing"

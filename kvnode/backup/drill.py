@@ -21,6 +21,7 @@ from kvnode.backup.archive import Archive
 from kvnode.backup.changes import cluster_of, fetch_ahead, list_histories
 from kvnode.backup.choosing import missing_files, point_in
 from kvnode.backup.job import NO_KEY, scratch
+from kvnode.backup.packing import is_encrypted
 from kvnode.backup.periods import NotArchivedError, Period
 from kvnode.base.codes import Code, Kind
 from kvnode.base.errors import CorruptionError, RequestError
@@ -57,7 +58,7 @@ def verify_period(period: Period) -> bool:
     archive, span = period.archive, (period.first + 1, period.last)
     if period.resumes:
         raise CorruptionError(missing_files(period))
-    if archive.keys.decrypts or not any(file.name.endswith(".age") for file in period.files(*span)):
+    if archive.keys.decrypts or not any(is_encrypted(file.name) for file in period.files(*span)):
         for _ in period.read(*span):
             pass
         return True

@@ -30,11 +30,18 @@ from kvnode._core.codec.changes import ChangeBuffer
 from kvnode.backup.archive import Archive
 from kvnode.backup.changes import ChangeFile, hour_now, write_changes
 from kvnode.backup.job import NO_KEY
-from kvnode.base.codes import Kind
-from kvnode.base.errors import DiskError, KvnodeError, StoreReplacedError, UnavailableError
+from kvnode.base.codes import Code, Kind
+from kvnode.base.errors import (
+    DiskError,
+    KvnodeError,
+    RequestError,
+    StoreReplacedError,
+    UnavailableError,
+)
 from kvnode.base.limits import MIB
 from kvnode.client.async_client import AsyncClient
 from kvnode.client.link import ConnectionLost, Stream
+from kvnode.client.messages import message
 from kvnode.client.results import Response, WatchResult
 from kvnode.client.threads import in_thread
 from kvnode.client.watch import PROGRESS_REQUEST, refusal
@@ -61,6 +68,13 @@ class WatchClient(AsyncClient):
     async def watch_stream(self) -> Stream:
         async with asyncio.timeout(self.timeout):
             return await self._link.stream(Kind.WATCH)
+
+    async def is_etcd(self) -> bool:
+        try:
+            await self.call(Kind.REVISION_AT, message(now_ms()))
+        except RequestError as error:
+            return error.code == Code.UNKNOWN_KIND
+        return False
 
 
 class _Head(Response):
@@ -122,9 +136,11 @@ class Follower:
         exact: the `exact` of an earlier follower, if that has stored `tail`.
         Errors: CompactedError or StoreReplacedError if the history ends here; the client's errors.
         """
+        # etcd needs quadratic time to cut a response into fragments: minutes for 100,000 events.
+        fragment = not await self._client.is_etcd()
         with closing(await self._client.watch_stream()) as stream:
             stream.send(rpc_pb2.WatchRequest(create_request=rpc_pb2.WatchCreateRequest(
-                key=b"\0", range_end=b"\0", start_revision=self.tail.last, fragment=True,
+                key=b"\0", range_end=b"\0", start_revision=self.tail.last, fragment=fragment,
                 stamps=True)).SerializeToString())
             storing = asyncio.create_task(self._store())
             tasks = [asyncio.create_task(self._read(stream, cluster, exact)),

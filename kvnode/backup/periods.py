@@ -228,6 +228,17 @@ def _periods_of(archive: Archive, history: str, snapshots: list[Backup]) -> list
     return [run for run in runs if run.snapshots]
 
 
+def stranded(archive: Archive, backups: list[Backup], periods: list[Period]) -> list[Backup]:
+    """Returns the snapshots that should be in one of `periods`, but whose change file is missing.
+
+    `backups` must have been listed before `periods`.
+    """
+    placed = {one.name for period in periods for one in period.snapshots}
+    rest = [one for one in backups if one.history and one.name not in placed]
+    return [one for history in sorted({one.history for one in rest})
+            for one in listed_snapshots(archive.storage, history, rest)]
+
+
 def period_at(periods: list[Period], time_ms: int) -> Period:
     """Returns the period that contains a time. Errors: NotArchivedError."""
     found = [one for one in periods if one.start_ms <= time_ms <= one.end_ms]

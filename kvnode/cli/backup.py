@@ -187,7 +187,7 @@ def list_backups(args: Args) -> None:
     if args.write_out == "json":
         write_line(json.dumps([row for row, _ in rows]))
     elif rows:
-        write_line(*(line for _, line in rows))
+        write_line("\n".join(line for _, line in rows))
 
 
 def _backup_row(backup: Backup) -> _Row:
@@ -237,12 +237,14 @@ def verify(args: Args) -> int:
     kvnode backup verify --from s3://bucket/folder --against http://10.0.0.1:2379
     """
     from kvnode.backup import drill
-    from kvnode.backup.periods import list_periods
+    from kvnode.backup.choosing import missing_after
+    from kvnode.backup.periods import list_periods, stranded
 
     if args.against == "":
         raise Fault("--against is empty", EXIT_ARGS, "give an endpoint of the cluster")
     archive = open_archive(args.to, args)
-    backups, periods = archive.backups(), list_periods(archive)
+    backups = archive.backups()
+    periods = all_periods = list_periods(archive)
     if names := args.positional:
         for name in set(names) - {it for one in backups for it in (one.name, one.history) if it}:
             raise Fault(f"there is no backup {name}", hint="`kvnode backup list` shows the names")
@@ -256,6 +258,9 @@ def verify(args: Args) -> int:
         write_line(f"{same.history}: revision {same.revision} is restored, and its {same.keys} "
                    f"keys equal the cluster's, which is now at revision {same.cluster_revision}")
     passed = [_check(one.name, partial(archive.verify, one)) for one in backups]
+    for one in stranded(archive, backups, all_periods):
+        passed.append(False)
+        report(f"{one.history}: damaged: {missing_after(one)}")
     passed += [_check(one.history, partial(drill.verify_period, one)) for one in periods]
     return 0 if all(passed) else EXIT_ERROR
 

@@ -120,7 +120,8 @@ def restore(args: Args) -> None:
     if args.mark_compacted is False and args.bump_revision:
         raise Fault("--bump-revision requires --mark-compacted", EXIT_ARGS,
                     "--bump-revision 0 leaves the revisions as they are")
-    restore_member(args, path, lambda _: Source(path), args.revision, check=not args.skip_hash_check)
+    restore_member(args, path, lambda _: Source(path), args.revision,
+                   check=not args.skip_hash_check)
 
 
 def restore_member(

@@ -59,8 +59,11 @@ def kvnode(archive: Archive, *words: object) -> int:
 
 def listed(archive: Archive, capfd: pytest.CaptureFixture[str]) -> list[str]:
     capfd.readouterr()
-    assert kvnode(archive, "list", "-w", "json") == 0
-    return [row["type"] for row in json.loads(capfd.readouterr().out) if row["type"] != "backup"]
+    assert kvnode(archive, "list", "-w", "json") == kvnode(archive, "list") == 0
+    rows, *lines = capfd.readouterr().out.splitlines()
+    kinds = [row["type"] for row in json.loads(rows) if row["type"] != "backup"]
+    assert kinds == [line.split()[0] for line in lines[-len(kinds) :]]
+    return kinds
 
 
 def moment() -> int:
@@ -273,7 +276,7 @@ def test_the_drill_compares_with_the_cluster(
 
 
 @needs_etcd
-@pytest.mark.slow(seconds=30)
+@pytest.mark.slow(seconds=5)
 @pytest.mark.parametrize("writes", [1, 3, 5])
 @pytest.mark.parametrize("encrypted", [False, True])
 def test_etcd_is_rewound_under_the_same_cluster_id(

@@ -146,7 +146,7 @@ def test_other_json_files_are_not_backups(tmp_path: Path) -> None:
 @pytest.mark.parametrize("change", [
     {"name": "../other"}, {"name": None}, {"parts": ["../../other/file"]}, {"parts": [1]},
     {"parts": ["\0"]}, {"taken": "x"}, {"bytes": 10**400}, {"revision": None}, {"compacted": []},
-    {"cluster": ["c"]}, {"cluster": "\ud800"}, {"version": 3},
+    {"cluster": ["c"]}, {"cluster": "\ud800"}, {"version": 3}, {"history": "../../other"},
 ], ids=lambda change: next(iter(change)))
 def test_a_manifest_is_not_trusted(tmp_path: Path, change: dict[str, object]) -> None:
     Folder(str(tmp_path)).write("other/file", b"precious")

@@ -97,7 +97,7 @@ def test_two_archivers_are_killed_while_they_prune(tmp_path: Path) -> None:
 @pytest.mark.slow(seconds=40)
 @pytest.mark.parametrize("server", [Node, Etcd])
 def test_a_revision_of_100_000_changes_is_restored_whole(tmp_path: Path, server: Any) -> None:
-    """The deletion arrives in many fragments, and is larger than a file."""
+    """The deletion is larger than a file. From kvnode, it arrives in many fragments."""
     if server is Etcd and find("etcd") is None:
         pytest.skip(why_missing())
     archive = Archive(Folder(str(tmp_path / "archive")))

@@ -17,6 +17,7 @@ from kvnode.backup.periods import NotArchivedError, list_periods
 from kvnode.backup.pruning import prune
 from kvnode.backup.storage import Folder
 from kvnode.base.errors import CorruptionError, DecodeError, StoreReplacedError
+from kvnode.cli.main import run
 from kvnode.client.results import WatchResult
 from kvnode.proto import kv_pb2, rpc_pb2
 
@@ -135,6 +136,20 @@ def test_a_missing_or_damaged_file_is_never_skipped(archive: Archive, tmp_path: 
     with pytest.raises(NotArchivedError):
         choose(archive, revision=8)
     assert revisions(archive, revision=3) == [1, 2, 3]
+
+
+def test_a_snapshot_does_not_hide_the_changes_after_it(archive: Archive, tmp_path: Path) -> None:
+    """The archiver's clock is ahead of the cluster's. Then the snapshot's own file gets lost."""
+    add_snapshot(archive, 1)
+    snapshot = add_snapshot(archive, 4, taken=100)
+    files = [add_file(archive, first, first + 2) for first in (1, 4, 7)]
+    assert revisions(archive) == list(range(4, 10))
+    for file in files[:2]:
+        (tmp_path / file.name).unlink()
+    with pytest.raises(CorruptionError, match=f"continue backup {snapshot.name} are missing"):
+        choose(archive)
+    assert run(["backup", "verify", "--from", str(tmp_path)]) == 1
+    assert choose(archive, snapshot.name).revision == 4
 
 
 def test_two_clusters_at_once_need_a_name(archive: Archive) -> None:
