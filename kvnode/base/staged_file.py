@@ -12,34 +12,27 @@ from __future__ import annotations
 
 import errno
 import os
-import shutil
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
+from pathlib import Path
 from tempfile import mkstemp
 
 
 @contextmanager
-def staged_file(path: str, data: bytes, mode: int | None = None) -> Iterator[str]:
-    """Writes `data` beside `path`, and yields that file's name. It replaces `path` at the end of
-    the block, or is removed after an error. If `path` is a link, its target is replaced.
+def staged_file(path: str | Path, data: bytes) -> Iterator[str]:
+    """Writes `data` beside `path`, with mode 0600, and yields that file's name. It replaces `path`
+    at the end of the block, or is removed after an error.
 
-    The file keeps its owner. Without `mode` it also keeps its mode and ACL, or gets 0600 if it is
-    new. Errors: OSError. Durability: after the block.
+    Errors: OSError, also if `path` is a link or a device. Durability: after the block.
     """
-    path = os.path.realpath(path)
-    folder, name = os.path.split(path)
-    if os.path.exists(path) and not os.path.isfile(path):
+    path = Path(path).absolute()
+    if path.is_symlink() or (path.exists() and not path.is_file()):
         raise OSError(errno.EINVAL, "it is not a regular file")
-    descriptor, staged = mkstemp(".tmp", f".{name}.", folder)
+    descriptor, staged = mkstemp(".tmp", f".{path.name}.", path.parent)
     try:
         with open(descriptor, "wb") as file:
-            with suppress(FileNotFoundError):
-                _copy_access(path, staged, mode is None)
-            if mode is not None:
-                os.chmod(staged, mode)
             file.write(data)
             file.flush()
-            os.utime(staged)
             os.fsync(descriptor)
         yield staged
         os.replace(staged, path)
@@ -47,20 +40,8 @@ def staged_file(path: str, data: bytes, mode: int | None = None) -> Iterator[str
         with suppress(OSError):
             os.remove(staged)
         raise
-    descriptor = os.open(folder, os.O_RDONLY)
+    descriptor = os.open(path.parent, os.O_RDONLY)
     try:
         os.fsync(descriptor)
     finally:
         os.close(descriptor)
-
-
-def _copy_access(path: str, staged: str, permissions: bool) -> None:
-    old, new = os.stat(path), os.stat(staged)
-    if (old.st_uid, old.st_gid) != (new.st_uid, new.st_gid):
-        try:
-            os.chown(staged, old.st_uid, old.st_gid)
-        except PermissionError:
-            raise OSError(errno.EPERM, f"this user cannot give the new file the old one's owner, "
-                                       f"{old.st_uid}:{old.st_gid}") from None
-    if permissions:
-        shutil.copystat(path, staged)

@@ -59,7 +59,7 @@ class MirrorCache:
                          kv.version, kv.lease) + kv.key + kv.value for kv in contents.kvs)])
         data = b"%s%d\n%08x\n%s" % (_MAGIC, FORMAT, zlib.crc32(body), body)
         try:
-            with staged_file(self.path, data, 0o600):
+            with staged_file(self.path, data):
                 pass
             self._failure = ""
         except OSError as error:

@@ -11,7 +11,9 @@ Invariants:
 from __future__ import annotations
 
 import logging
+import os
 import shlex
+import shutil
 from contextlib import suppress
 from dataclasses import dataclass
 from errno import EBUSY
@@ -39,7 +41,7 @@ class RenderedFile:
 
     check, reload: shell commands, or "". PLACEHOLDER stands for the file with the new contents.
     seconds: how long each of them may take.
-    mode: see `staged_file`.
+    mode: None keeps the file's mode, or gives a new file 0600.
     """
 
     template: Template
@@ -51,25 +53,21 @@ class RenderedFile:
 
     async def update(self, feed: Feed) -> None:
         """Brings the file and its program up to date. Errors: CallerError."""
-        revision = feed.revision
+        revision, failures = feed.revision, []
         try:
-            contents = feed.take()
-            data = await in_thread(partial(self.template.render, feed.prefix, contents.kvs))
-            if not data.strip() and not feed.allow_empty:
-                raise CallerError("the result is empty; pass --allow-empty if that is right")
-            if not self._holds(data):
-                await self._replace(data)
-                _log.info("%s has revision %d", self.path, revision)
+            await self._write(feed)
         except (CallerError, OSError) as error:
-            raise CallerError(
-                f"{self.path} was not updated to revision {revision}: {_cause(error)}") from None
-        await feed.accept(contents)
-        if self.reload and self._marker.exists():
-            try:
+            failures.append(f"{self.path} was not updated to revision {revision}: {_cause(error)}")
+        try:
+            if self.reload and os.path.exists(self._marker):
                 await run_action(_with_path(self.reload, str(self.path)), self.seconds)
                 self._marker.unlink(missing_ok=True)
-            except (CommandError, OSError) as error:
-                raise CallerError(f"{self.path} is current, but the reload {error}") from None
+        except CommandError as error:
+            failures.append(f"{self.path} was replaced, but the reload {error}")
+        except OSError as error:
+            failures.append(f"cannot remove {self._marker}: {error.strerror}")
+        if failures:
+            raise CallerError("; ".join(failures))
 
     async def follow(self, feed: Feed, settle: float) -> None:
         """Calls `update` after each change, and again after a failure, until it is cancelled."""
@@ -90,7 +88,7 @@ class RenderedFile:
 
     @property
     def _marker(self) -> Path:
-        path = self.path.resolve()
+        path = Path(os.path.realpath(self.path))
         return path.with_name(f".{path.name}.reload")
 
     def _holds(self, data: bytes) -> bool:
@@ -99,12 +97,45 @@ class RenderedFile:
                     and self.mode in (None, self.path.stat().st_mode & 0o7777))
         return False
 
+    async def _write(self, feed: Feed) -> None:
+        contents = feed.take()
+        data = await in_thread(partial(self.template.render, feed.prefix, contents.kvs))
+        if not data.strip() and not feed.allow_empty:
+            raise CallerError("the result is empty; pass --allow-empty if that is right")
+        if not self._holds(data):
+            await self._replace(data)
+            _log.info("%s has revision %d", self.path, contents.revision)
+        await feed.accept(contents)
+
     async def _replace(self, data: bytes) -> None:
-        with staged_file(str(self.path), data, self.mode) as staged:
-            if self.check:
-                await run_check(_with_path(self.check, staged), self.seconds)
-            if self.reload:
-                self._marker.touch()
+        path, was_due = os.path.realpath(self.path), self._marker.exists()
+        try:
+            with staged_file(path, data) as staged:
+                with suppress(FileNotFoundError):
+                    _copy_access(path, staged)
+                if self.mode is not None:
+                    os.chmod(staged, self.mode)
+                if self.check:
+                    await run_check(_with_path(self.check, staged), self.seconds)
+                if self.reload:
+                    self._marker.touch()
+        except OSError:
+            if not was_due and not self._holds(data):
+                self._marker.unlink(missing_ok=True)
+            raise
+
+
+def _copy_access(path: str, staged: str) -> None:
+    """Gives the staged file the owner, the mode and the ACL of the file at `path`."""
+    old, new = os.stat(path), os.stat(staged)
+    if (old.st_uid, old.st_gid) != (new.st_uid, new.st_gid):
+        try:
+            os.chown(staged, old.st_uid, old.st_gid)
+        except PermissionError:
+            raise CallerError(f"only root can keep its owner, {old.st_uid}:{old.st_gid}; "
+                              "give the file to the user who renders it") from None
+    shutil.copystat(path, staged)
+    os.utime(staged)
 
 
 def _with_path(command: str, path: str) -> str:

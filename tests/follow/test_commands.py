@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import errno
 import os
 import signal
 import subprocess
@@ -10,6 +11,7 @@ import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 
@@ -128,6 +130,21 @@ def test_a_failed_reload_is_due_until_it_succeeds(store: StoreUnderTest) -> None
     for _ in range(2):
         store.run(f"{RENDER} --reload 'cat {{file}} >> reloads'")
     assert text_of("reloads") == "a=1\n"
+
+
+def test_a_due_reload_does_not_wait_for_good_keys(store: StoreUnderTest) -> None:
+    store.run(f"{RENDER} --reload false", 1)
+    store.client.delete("/app/a")
+    assert "no keys" in store.run(f"{RENDER} --reload 'cat out >> reloads'", 1)
+    assert text_of("reloads") == "a=1\n"
+
+
+def test_a_mounted_file_causes_no_reload(
+    store: StoreUnderTest, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(os, "replace", Mock(side_effect=OSError(errno.EBUSY, "busy")))
+    assert "mount its folder" in store.run(f"{RENDER} --reload 'touch reloaded'", 1)
+    assert os.listdir() == ["in.j2"]
 
 
 def test_a_check_leaves_no_process_and_a_reload_may(store: StoreUnderTest) -> None:
@@ -331,6 +348,17 @@ def test_a_cache_that_must_not_be_used(
 def test_a_cache_that_cannot_be_written_is_a_warning(store: StoreUnderTest) -> None:
     assert "cannot write the cache" in store.run(f"{RENDER} --cache no/folder")
     assert OUT.read_text() == "a=1\n"
+
+
+def test_a_planted_cache_gets_no_values(store: StoreUnderTest) -> None:
+    Path("victim").touch()
+    Path("link").symlink_to("victim")
+    assert "not a regular file" in store.run(f"{RENDER} --cache link")
+    assert text_of("victim") == ""
+    if os.geteuid() == 0:
+        os.chown("victim", 12, 34)
+    store.run(f"{RENDER} --cache victim")
+    assert Path("victim").stat().st_uid == os.geteuid()
 
 
 def test_a_mirror_starts_stale_and_catches_up(
