@@ -11,10 +11,12 @@ from kvnode.cli.flags import Args, Flag
 
 if TYPE_CHECKING:
     from kvnode.backup.archive import Archive
+    from kvnode.backup.source import ArchiveSource
+    from kvnode.pipeline.progress import Progress
 
 
 def _not_empty(text: str) -> str:
-    """An unset variable in a script must not switch the encryption off."""
+    """An unset variable in a script must not switch the encryption or the archive off."""
     if not text:
         raise ValueError("it is empty")
     return text
@@ -24,6 +26,24 @@ ENCRYPT_TO = Flag("encrypt-to", "Encrypt with age to this public key; repeat it 
                   metavar="RECIPIENT", parse=_not_empty, repeats=True)
 IDENTITY = Flag("identity", "Private key that decrypts; repeat it for several  [$KVNODE_IDENTITY]",
                 metavar="FILE", repeats=True)
+ARCHIVE_FLAGS = (
+    Flag("archive", "Read the past from this archive of `kvnode backup --follow`, not from the "
+         "cluster", metavar="PLACE", parse=_not_empty),
+    Flag("history", "With --archive, read only this history from `kvnode backup list`",
+         metavar="NAME"),
+    IDENTITY,
+)
+
+
+def open_source(args: Args, progress: Progress) -> ArchiveSource | None:
+    """Opens --archive for the pipeline, if it is given. Errors: Fault, CallerError, DiskError."""
+    if not args.archive:
+        if args.history or args.identity:
+            raise Fault(f"--{'history' if args.history else 'identity'} needs --archive", EXIT_ARGS)
+        return None
+    from kvnode.backup.source import ArchiveSource
+
+    return ArchiveSource(open_archive(args.archive, args), args.history, progress)
 
 
 def open_archive(place: str, args: Args) -> Archive:

@@ -20,6 +20,7 @@ from typing import TYPE_CHECKING, Any, cast
 from kvnode.base.codes import Code
 from kvnode.base.errors import RequestError
 from kvnode.base.limits import MESSAGE_BYTES_MAX, REQUEST_BYTES_CEILING, REQUEST_BYTES_DEFAULT
+from kvnode.cli.backup_flags import ARCHIVE_FLAGS, open_source
 from kvnode.cli.fault import (
     EXIT_ARGS,
     EXIT_INPUT,
@@ -38,6 +39,7 @@ if TYPE_CHECKING:
     from kvnode.cli.pipeline_output import Display
     from kvnode.client.client import Client
     from kvnode.pipeline import Files, Plan, Result, Usage
+    from kvnode.pipeline.archives import Archive
 
 _CALL_SECONDS = 30.0
 _A_WHEN = "a revision, or a time such as 2027-01-05T12:00Z or 2h (ago)"
@@ -149,7 +151,7 @@ def validate(args: Args) -> None:
 
 @client_command(
     "[PATH|-]...", *_TARGET_FLAGS, *_SOURCE_FLAGS, *_SAFEGUARD_FLAGS, _SHOW_VALUES,
-    when("rev at", f"Compare with the prefix as it was at {_A_WHEN}"),
+    when("rev at", f"Compare with the prefix as it was at {_A_WHEN}"), *ARCHIVE_FLAGS,
 )
 def diff(args: Args) -> int:
     """Lists the keys that `kvnode import` would add (+), change (~) and delete (-).
@@ -158,7 +160,8 @@ def diff(args: Args) -> int:
     kvnode diff --from http://staging:2379 --prefix /shop/ --show-values
     kvnode diff --prefix /shop/ --at 2h
 
-    With --at and without a source, it lists what has changed in the store since then.
+    With --at and without a source, it lists what has changed in the store since then. With
+    --archive, the older side comes from there, and --at defaults to the archive's end.
     It needs only read permission. Pass the revision that it prints to `import --if-revision`.
 
     Exit status: 0 no difference; 1 different; 2 an error, records were skipped, or `import` with
@@ -167,17 +170,19 @@ def diff(args: Args) -> int:
     from kvnode.pipeline import PipelineError, plan_since
 
     with _session(args) as (client, display):
-        if args.rev and not args.positional and getattr(args, "from") is None:
+        archive = open_source(args, display.progress)
+        is_past = archive or args.rev
+        if is_past and not args.positional and getattr(args, "from") is None:
             plan = plan_since(client, prefix=args.prefix, since=args.rev, exclude=_patterns(args),
-                              progress=display.progress)
+                              archive=archive, progress=display.progress)
             display.remarks(plan)
         else:
-            plan = _plan_import(args, client, display, args.rev)
+            plan = _plan_import(args, archive or client, display, args.rev)
         display.diff(plan, args.show_values)
     if plan.skipped:
         raise Fault("the diff is incomplete, because invalid records were skipped")
     try:
-        if not args.rev:    # nothing can be imported into the past
+        if not is_past:     # nothing can be imported into the past
             plan.check(**_safeguards(args))
     except PipelineError as error:
         raise Fault(f"`kvnode import` would refuse this: {error}") from None
@@ -209,7 +214,7 @@ def import_command(args: Args) -> int:
     return EXIT_INPUT if plan.skipped else 0
 
 
-@client_command("REVISION|FIRST-LAST...", *_TARGET_FLAGS, *_WRITE_FLAGS)
+@client_command("REVISION|FIRST-LAST...", *_TARGET_FLAGS, *_WRITE_FLAGS, *ARCHIVE_FLAGS)
 def revert(args: Args) -> None:
     """Undoes the changes of a revision, by writing a new one.
 
@@ -223,18 +228,22 @@ def revert(args: Args) -> None:
 
     revisions = [*map(_parse_revisions, args.positional or [""])]
     with _session(args) as (client, display):
-        plan = pipeline.plan_revert(client, revisions, prefix=args.prefix, exclude=_patterns(args),
-                                    progress=display.progress)
+        plan = pipeline.plan_revert(
+            client, revisions, prefix=args.prefix, exclude=_patterns(args),
+            archive=open_source(args, display.progress), progress=display.progress)
         display.remarks(plan)
         _apply(args, plan, display)
 
 
-@client_command("", when("to", f"Return to {_A_WHEN}"), *_TARGET_FLAGS, *_WRITE_FLAGS)
+@client_command(
+    "", when("to", f"Return to {_A_WHEN}"), *_TARGET_FLAGS, *_WRITE_FLAGS, *ARCHIVE_FLAGS
+)
 def rollback(args: Args) -> None:
     """Returns a prefix to an earlier revision or time, by writing a new revision.
 
     kvnode rollback --prefix /shop/ --to 41 --dry-run
     kvnode rollback --prefix /shop/ --to 2027-01-05T12:00Z -m "The pool was too large"
+    kvnode rollback --prefix /shop/ --to 3d --archive s3://backups/prod
 
     Keys that were created since are deleted, unless they are leased or excluded. The exit
     statuses are those of `kvnode import`.
@@ -243,33 +252,38 @@ def rollback(args: Args) -> None:
 
     positional(args, 0, "rollback takes no arguments", "use --prefix and --to")
     with _session(args) as (client, display):
-        plan = pipeline.plan_rollback(client, prefix=args.prefix, to=args.to,
-                                      exclude=_patterns(args), progress=display.progress)
+        plan = pipeline.plan_rollback(
+            client, prefix=args.prefix, to=args.to, exclude=_patterns(args),
+            archive=open_source(args, display.progress), progress=display.progress)
         display.remarks(plan)
         _apply(args, plan, display)
 
 
 @client_command(
-    "", *_TARGET_FLAGS, number("limit", "List only the newest revisions", 0, 0),
+    "[KEY]", *_TARGET_FLAGS, number("limit", "List only the newest revisions", 0, 0),
     Flag("author", "List only the revisions of this user, certificate or address", None, "NAME"),
     when("since", f"Begin with {_A_WHEN}"),
     when("until at", "End with this revision or time"),
+    *ARCHIVE_FLAGS,
 )
 def history(args: Args) -> None:
     """Lists the revisions that changed a prefix, with time, author and message, the newest first.
 
     kvnode history --prefix /shop/ --limit 10
     kvnode history --prefix /shop/ --author alice --since 7d -w json
+    kvnode history /shop/db/pool --archive s3://backups/prod
 
-    If a part of the period has been compacted, it lists the rest and exits with 1.
+    If a part of the period has been compacted, it lists the rest and exits with 1. With --archive
+    it needs no cluster, and reports what the archive lacks, but exits with 0.
     """
     from kvnode import pipeline
 
-    positional(args, 0, "history takes no arguments", "use --prefix")
-    with _session(args) as (client, display):
+    key = "".join(positional(args, 0, "history takes one key", "use --prefix for more", optional=1))
+    with _reading(args) as (store, display):
         found = pipeline.history(
-            client, prefix=args.prefix, exclude=_patterns(args), limit=args.limit or None,
-            since=args.since, until=args.until, author=args.author, progress=display.progress)
+            store, prefix=args.prefix, key=os.fsencode(key), exclude=_patterns(args),
+            limit=args.limit or None, since=args.since, until=args.until, author=args.author,
+            progress=display.progress)
         display.history(found, filtered=bool(args.since or args.until or args.author is not None))
     if args.since and found.compacted and not 0 < args.limit == len(found.revisions):
         raise Fault("the list is incomplete, because the period begins before the oldest history",
@@ -303,6 +317,7 @@ def blame(args: Args) -> None:
     Flag("output o", "File to write, or a new folder for --format files  [-]", "-", "PATH"),
     _LISTS,
     when("rev at", f"Export the keys as they were at {_A_WHEN}"),
+    *ARCHIVE_FLAGS,
 )
 def export(args: Args) -> None:
     """Writes the keys under a prefix as they are at one revision, except leased keys.
@@ -316,9 +331,9 @@ def export(args: Args) -> None:
 
     positional(args, 0, "export takes no arguments", "use --prefix and --output")
     args.no_progress |= args.output == "-" and sys.stdout.isatty()  # a bar would mix with the data
-    with _session(args) as (client, display):
+    with _reading(args) as (store, display):
         display.exported(pipeline.export(
-            client, sys.stdout.buffer if args.output == "-" else args.output, prefix=args.prefix,
+            store, sys.stdout.buffer if args.output == "-" else args.output, prefix=args.prefix,
             format=args.format, revision=args.rev, exclude=_patterns(args),
             lists=args.lists or "json", allow=args.allow.split(","), progress=display.progress))
 
@@ -389,6 +404,14 @@ def _session(args: Args) -> Iterator[tuple[Client, Display]]:
 
 
 @contextmanager
+def _reading(args: Args) -> Iterator[tuple[Client | Archive, Display]]:
+    """Like `_session`, but opens --archive instead of a connection if it is given."""
+    with _display(args) as display, ExitStack() as stack:
+        archive = open_source(args, display.progress)
+        yield archive or stack.enter_context(connect(args, timeout=_CALL_SECONDS)), display
+
+
+@contextmanager
 def _display(args: Args) -> Iterator[Display]:
     from kvnode.cli.pipeline_output import Display
 
@@ -413,7 +436,9 @@ def _parse_revisions(text: str) -> range:
                 EXIT_ARGS, "`kvnode history` lists the revisions")
 
 
-def _plan_import(args: Args, client: Client, display: Display, revision: When = 0) -> Plan:
+def _plan_import(
+    args: Args, client: Client | Archive, display: Display, revision: When = 0
+) -> Plan:
     from kvnode import pipeline
 
     source: pipeline.Files | pipeline.Store

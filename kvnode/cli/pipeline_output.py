@@ -11,6 +11,7 @@ from difflib import unified_diff
 from itertools import chain, islice, pairwise
 from typing import Any
 
+from kvnode.base.times import format_iso
 from kvnode.cli.cluster_view import human_bytes
 from kvnode.cli.printing import discard_output, report, write_line
 from kvnode.client.results import KeyValue, Stamp
@@ -19,6 +20,7 @@ from kvnode.pipeline.keys import printable
 
 _SIGNS = {"added": "+", "changed": "~", "deleted": "-"}
 _COLOURS = {"+": 32, "~": 33, "-": 31}
+_UNITS = {"downloading": "snapshots", "replaying": "revisions"}     # of the stages in an archive
 _HISTORY_KEYS = 3
 _SHOWN_KEY_BYTES = 200
 _ALIGNED_KEYS = 1000            # `blame` aligns its columns in blocks of so many lines
@@ -45,8 +47,9 @@ class Display:
 
         if self._bar is None or self._bar.tasks[0].description != stage:
             self.remove_bar()
+            unit = _UNITS.get(stage, "keys")
             self._bar = Progress(
-                *Progress.get_default_columns(), "{task.completed:,} keys", transient=True,
+                *Progress.get_default_columns(), "{task.completed:,} " + unit, transient=True,
                 console=Console(stderr=True, force_terminal=True), redirect_stdout=False)
             self._bar.add_task(stage, total=total)
             self._bar.start()
@@ -114,8 +117,13 @@ class Display:
         self.remove_bar()
         if count := history.unknown:
             report(f"Note: {count:,} left out because the time or the author is unknown")
+        for gap in history.gaps:
+            report(f"{'Warning' if gap.start and gap.end else 'Note'}: {gap.text}")
         if self._as_json:
-            write_line(_json({"compacted": history.compacted, "revisions": [
+            gaps = [{"start": start and format_iso(start), "end": end and format_iso(end),
+                     "text": text} for start, end, text in history.gaps]
+            head = {"compacted": history.compacted} | ({"gaps": gaps} if gaps else {})
+            write_line(_json({**head, "revisions": [
                 {"revision": one.revision, **stamps.as_json(one.stamp), **_counts(one),
                  "first_keys": _first_keys(one)}
                 for one in history.revisions]}))

@@ -11,6 +11,7 @@ The data flows through these modules:
     formats/, shape, schema    parse them, turn them into keys, and check them
     collector, spool           check and sort its records, in bounded memory
     store_reader, comparison   read the store at one revision, and find the changes
+    archives                   or read the past from an archive
     reversal                   or find the changes that undo some revisions
     plans, deletions, writer   check the safeguards, and write the changes
     lost_writes                find out what became of a write without a response

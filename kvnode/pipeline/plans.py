@@ -13,11 +13,18 @@ from kvnode.base.limits import REQUEST_BYTES_DEFAULT
 from kvnode.base.times import When
 from kvnode.client.client import Client
 from kvnode.client.messages import Data
+from kvnode.pipeline.archives import Archive
 from kvnode.pipeline.changes import Change, PartialWriteError, Result, Summary, UnknownOutcomeError
 from kvnode.pipeline.collector import Collector, Contents
 from kvnode.pipeline.comparison import Comparison, Target
 from kvnode.pipeline.deletions import MaxDeletes, check_limit, check_prune
-from kvnode.pipeline.errors import ConflictError, PipelineError, check_revision, check_switches
+from kvnode.pipeline.errors import (
+    ConflictError,
+    PipelineError,
+    check_revision,
+    check_switches,
+    check_when,
+)
 from kvnode.pipeline.exports import private_file
 from kvnode.pipeline.files import PathName
 from kvnode.pipeline.keys import Exclusions, as_folder, printable
@@ -26,20 +33,21 @@ from kvnode.pipeline.reversal import Reversal, Revisions, read_steps
 from kvnode.pipeline.saved_copy import SavedCopy
 from kvnode.pipeline.schema import Schema
 from kvnode.pipeline.sources import Source, Store, read_source, read_store
-from kvnode.pipeline.store_reader import StoreReader, find_revision
+from kvnode.pipeline.store_reader import open_reader
 from kvnode.pipeline.writer import Writer, check_atomic_size
 
 RETRIES_MAX = 5
 
 
 def plan(
-    client: Client, source: Source, *, prefix: Data = "", prune: bool = False,
+    client: Client | Archive, source: Source, *, prefix: Data = "", prune: bool = False,
     exclude: Data | Iterable[Data] = (), skip_existing: bool = False, override: bool = False,
     skip_invalid: bool = False, max_record_bytes: int = REQUEST_BYTES_DEFAULT, revision: When = 0,
     schema: Schema | None = None, progress: Progress = no_progress,
 ) -> Plan:
     """Reads a whole source, and compares it with a prefix of the store. It writes nothing.
 
+    client: with an `Archive` instead, the plan only shows the difference, and can't be applied.
     source: a path, several paths, `Files`, `Store`, a mapping, or an iterable of (key, value).
         Keys and values are str or bytes.
     prefix: the folder that the keys go to. A missing final slash is added.
@@ -76,45 +84,47 @@ def plan(
 
 def plan_rollback(
     client: Client, *, prefix: Data, to: When, exclude: Data | Iterable[Data] = (),
-    progress: Progress = no_progress,
+    archive: Archive | None = None, progress: Progress = no_progress,
 ) -> Plan:
     """Plans to return a prefix to the revision or time `to`. Keys created since are pruned.
 
+    archive: read the old keys there, and not in the store's own history.
     The other parameters are those of `plan`. Excluded keys are neither restored nor deleted.
     Errors: PipelineError, also if the revision is compacted, and the client's errors.
     """
-    to = find_revision(client, "to", to)
-    if not as_folder(prefix) or to < 1:
+    to = check_when("to", to)
+    if not as_folder(prefix) or (isinstance(to, int) and to < 1):
         raise PipelineError("a rollback needs a --prefix, and a revision or a time for --to; "
                             "`kvnode history` lists the revisions")
-    return plan(client, Store(client, revision=to), prefix=prefix, prune=True, exclude=exclude,
-                progress=progress)
+    return plan(client, Store(archive or client, revision=to), prefix=prefix, prune=True,
+                exclude=exclude, progress=progress)
 
 
 def plan_since(
     client: Client, *, prefix: Data = "", since: When, exclude: Data | Iterable[Data] = (),
-    progress: Progress = no_progress,
+    archive: Archive | None = None, progress: Progress = no_progress,
 ) -> Plan:
     """Lists what has changed under a prefix since a revision or time, except for leased keys.
 
     The plan's source is the store as it is now, so there is nothing to apply. The other parameters
-    are those of `plan`. Errors: as for `plan_rollback`.
+    and the errors are those of `plan_rollback`.
     """
     prefix = as_folder(prefix)
     target = Target(prefix, Exclusions(prefix, exclude), prune=True, skip_existing=False)
-    revision = find_revision(client, "since", since)
+    since = check_when("since", since)
     collector = Collector(prefix, progress)
     read_store(Store(client), target.exclusions, collector)
-    return Plan(client, collector.finish(), target, revision, progress)
+    return Plan(archive or client, collector.finish(), target, since, progress)
 
 
 def plan_revert(
     client: Client, revisions: Revisions, *, prefix: Data = "", exclude: Data | Iterable[Data] = (),
-    progress: Progress = no_progress,
+    archive: Archive | None = None, progress: Progress = no_progress,
 ) -> Plan:
     """Plans to undo what some revisions did under a prefix. It touches no other keys.
 
     revisions: a number, a range, or several of them, such as `Result.revisions`.
+    archive: read the revisions there, and not in the store's own history.
     prefix, exclude, progress: as for `plan`. It needs read permission on the prefix.
 
     Errors: ConflictError if one of the keys has changed since. PipelineError if the revisions
@@ -122,7 +132,7 @@ def plan_revert(
     """
     prefix = as_folder(prefix)
     target = Target(prefix, Exclusions(prefix, exclude), prune=False, skip_existing=False)
-    steps = read_steps(client, revisions, target, progress)
+    steps = read_steps(archive or client, revisions, target, progress)
     return Plan(client, steps, target, 0, progress, Reversal)
 
 
@@ -140,7 +150,7 @@ class Plan:
     """
 
     def __init__(
-        self, client: Client, contents: Contents, target: Target, revision: When,
+        self, client: Client | Archive, contents: Contents, target: Target, revision: When,
         progress: Progress, comparing: type[Comparison] = Comparison,
     ) -> None:
         self._comparing = comparing
@@ -208,6 +218,8 @@ class Plan:
         PipelineError if a safeguard refuses, OSError, and the client's errors. After a
         KeyboardInterrupt, see `result`. Planning and applying again completes the import.
         """
+        if isinstance(self._client, Archive):
+            raise PipelineError("this plan compares with an archive, which can't be changed")
         if max_rate is not None and (atomic or max_rate <= 0):
             raise PipelineError("--max-rate must be more than 0. It needs --no-atomic, because an "
                                 "atomic import is a single write")
@@ -255,7 +267,7 @@ class Plan:
             raise kind(f"{outcome}: {reason_of(writer.doubt or error)}", result) from error
 
     def _compare(self, revision: When = 0) -> Comparison:
-        reader = StoreReader(self._client, revision)
+        reader = open_reader(self._client, self._target.prefix, revision)
         return self._comparing(self._contents.records, self._target, reader, self._progress)
 
     def _check(

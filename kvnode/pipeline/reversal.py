@@ -16,8 +16,9 @@ import msgspec
 
 from kvnode.base.errors import CompactedError
 from kvnode.client.client import Client
-from kvnode.client.messages import RangeGuard
+from kvnode.client.messages import RangeGuard, prefix_range
 from kvnode.client.results import Event, KeyValue
+from kvnode.pipeline.archives import Archive, Excerpt
 from kvnode.pipeline.changes import Change
 from kvnode.pipeline.collector import Collector, Contents, Record
 from kvnode.pipeline.comparison import Comparison, Target
@@ -56,7 +57,7 @@ class _StepCollector(Collector):
 
 
 def read_steps(
-    client: Client, revisions: Revisions, target: Target, progress: Progress
+    past: Client | Archive, revisions: Revisions, target: Target, progress: Progress
 ) -> Contents:
     """Returns a record for each key of the target that the revisions changed."""
     ranges = _ranges(revisions)
@@ -64,7 +65,9 @@ def read_steps(
     first, last = min(ends), max(ends)
     if first < 1:
         raise PipelineError(f"there is no revision {first}: revisions start at 1")
-    for revision in (last, max(1, first - 1)):      # reports a future or a compacted revision
+    before_first = max(1, first - 1)
+    client = past.excerpt(target.prefix, before_first, last) if isinstance(past, Archive) else past
+    for revision in (last, before_first):      # reports a future or a compacted revision
         StoreReader(client, revision, keys_only=True).find([target.prefix or b"\0"])
     wanted = set(chain(*ranges))
     collector = _StepCollector(target.prefix, progress)
@@ -100,9 +103,9 @@ def _ranges(revisions: Revisions) -> list[range]:
     return ranges
 
 
-def _events(client: Client, prefix: bytes, first: int, last: int) -> Iterator[Event]:
+def _events(client: Client | Excerpt, prefix: bytes, first: int, last: int) -> Iterator[Event]:
     try:
-        for events in client.past_events(prefix, prefix=True, start_revision=first):
+        for events in client.past_events(*prefix_range(prefix), start_revision=first):
             for event in events:
                 if _revision_of(event) > last:
                     return

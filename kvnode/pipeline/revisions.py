@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Iterable, Iterator
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from datetime import datetime
 from itertools import groupby
 
@@ -14,6 +14,7 @@ from kvnode.base.times import When, just_before
 from kvnode.client.client import Client
 from kvnode.client.messages import Data, as_bytes, key_range
 from kvnode.client.results import Event, KeyValue, Stamp
+from kvnode.pipeline.archives import Archive, Gap, Point
 from kvnode.pipeline.changes import FIRST_KEYS_MAX, Action, Summary
 from kvnode.pipeline.collector import Collector
 from kvnode.pipeline.comparison import Comparison, Target
@@ -45,10 +46,12 @@ class History:
     compacted: int
     unknown: int = 0
     """How many revisions a filter has left out because their time or author is unknown."""
+    gaps: list[Gap] = field(default_factory=list)
+    """What an archive lacks of the period, also before its beginning and after its end."""
 
 
 def history(
-    client: Client, *, prefix: Data = "", exclude: Data | Iterable[Data] = (),
+    client: Client | Archive, *, prefix: Data = "", exclude: Data | Iterable[Data] = (),
     limit: int | None = None, key: Data = "", since: When = 0, until: When = 0,
     author: str | None = None, progress: Progress = no_progress,
 ) -> History:
@@ -64,28 +67,35 @@ def history(
     Errors: PipelineError if the period is reversed or all compacted, and the client's errors.
     """
     span, exclusions = _select(prefix, key, exclude)
-    since, until = check_when("since", since), check_when("until", until)
-    first, last = _period(client, since, until)
-    compacted = 0
-    while True:
+    since, until = _check_period(since, until)
+
+    def select(replay: Iterable[list[Event]]) -> History:
         revisions: deque[Revision] = deque(maxlen=limit)
         unknown = 0
+        for one in _revisions(replay, exclusions):
+            shown = author_text(one.stamp)
+            if one.stamp is None and isinstance(since, datetime):
+                unknown += 1
+            elif author is None or author in (shown, one.stamp and one.stamp.author):
+                revisions.appendleft(one)
+            elif shown == UNKNOWN:
+                unknown += 1
+        return History(list(revisions), 0, unknown)
+
+    if isinstance(client, Archive):
+        return replace(select(client.replay(*span, since, until)), gaps=client.gaps(since, until))
+    first, last = _find_period(client, since, until)
+    compacted = 0
+    while True:
         try:
-            for one in _revisions(client, span, exclusions, compacted or first, last, progress):
-                shown = author_text(one.stamp)
-                if one.stamp is None and isinstance(since, datetime):
-                    unknown += 1
-                elif author is None or author in (shown, one.stamp and one.stamp.author):
-                    revisions.appendleft(one)
-                elif shown == UNKNOWN:
-                    unknown += 1
+            found = select(_replay(client, span, compacted or first, last, progress))
         except CompactedError as error:
             compacted = error.revision
             if 0 < last < compacted:
                 raise PipelineError(f"the history before revision {compacted} has been compacted, "
                                     "so nothing is left of this period") from error
         else:
-            return History(list(revisions), compacted, unknown)
+            return replace(found, compacted=compacted)
 
 
 def blame(
@@ -129,12 +139,17 @@ def _select(prefix: Data, key: Data, exclude: Data | Iterable[Data]) -> tuple[_S
     return key_range(as_bytes(key) or prefix, b"", not key), Exclusions(prefix, exclude)
 
 
-def _period(client: Client, since: int | datetime, until: int | datetime) -> tuple[int, int]:
-    """Returns the first revision of a period, and the last one or 0."""
+def _check_period(since: When, until: When) -> tuple[Point, Point]:
+    since, until = check_when("since", since), check_when("until", until)
     if any(isinstance(end, int) and end < 0 for end in (since, until)):
         raise PipelineError("--since and --until can't be negative: revisions start at 1")
     if until and type(since) is type(until) and since > until:  # type: ignore[operator]
         raise PipelineError("the period ends before it begins; swap --since and --until")
+    return since, until
+
+
+def _find_period(client: Client, since: Point, until: Point) -> tuple[int, int]:
+    """Returns the first revision of a period, and the last one or 0."""
     last = find_revision(client, "until", until)
     if isinstance(since, int):
         return since or 1, last
@@ -146,19 +161,25 @@ def _period(client: Client, since: int | datetime, until: int | datetime) -> tup
         return 1, last      # the replay reports a compaction, if there was one
 
 
-def _revisions(
-    client: Client, span: _Span, exclusions: Exclusions, first: int, last: int, progress: Progress
-) -> Iterator[Revision]:
-    """Yields the revisions that changed the keys, the oldest first. Errors: CompactedError."""
+def _replay(
+    client: Client, span: _Span, first: int, last: int, progress: Progress
+) -> Iterator[list[Event]]:
+    """Yields the changes of the keys, in lists of whole revisions. Errors: CompactedError."""
     done = 0
     for events in client.past_events(*span, start_revision=first, stamps=True):
-        wanted = (event for event in events if event.kv.key not in exclusions)
-        for number, group in groupby(wanted, lambda event: event.kv.mod_revision):
-            if 0 < last < number:
-                return
-            yield _summarize(number, list(group))
+        if events and 0 < last < events[-1].kv.mod_revision:
+            yield [event for event in events if event.kv.mod_revision <= last]
+            return
+        yield events
         done += len(events)
         progress("reading", done, None)
+
+
+def _revisions(replay: Iterable[list[Event]], exclusions: Exclusions) -> Iterator[Revision]:
+    for events in replay:
+        wanted = (event for event in events if event.kv.key not in exclusions)
+        for number, group in groupby(wanted, lambda event: event.kv.mod_revision):
+            yield _summarize(number, list(group))
 
 
 def _summarize(revision: int, events: list[Event]) -> Revision:

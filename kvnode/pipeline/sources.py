@@ -12,24 +12,25 @@ from kvnode.base.limits import REQUEST_BYTES_DEFAULT
 from kvnode.base.times import When
 from kvnode.client.client import Client
 from kvnode.client.messages import Data, as_bytes, prefix_range
+from kvnode.pipeline.archives import Archive
 from kvnode.pipeline.collector import Collector, Contents
 from kvnode.pipeline.errors import check_switches
 from kvnode.pipeline.files import Files, PathName, read_files
 from kvnode.pipeline.keys import Exclusions, as_folder
 from kvnode.pipeline.progress import Progress, no_progress
 from kvnode.pipeline.schema import Schema, check_schema, load_schema
-from kvnode.pipeline.store_reader import StoreReader
+from kvnode.pipeline.store_reader import open_reader
 
 
 @dataclass(frozen=True)
 class Store:
-    """A source that is a prefix of a store. Leased and excluded keys are left out.
+    """A source that is a prefix of a store or an archive. Leased and excluded keys are left out.
 
     prefix: where the keys are in that store. By default it is the target's prefix.
     revision: the revision or the time to read, or 0 for the current one.
     """
 
-    client: Client
+    client: Client | Archive
     prefix: Data | None = None
     revision: When = 0
 
@@ -96,7 +97,7 @@ def _read(source: Source, exclusions: Exclusions, out: Collector) -> None:
 def read_store(store: Store, exclusions: Exclusions, out: Collector) -> int:
     """Passes the keys of a store to `out`, and returns the revision that it read."""
     prefix = out.prefix if store.prefix is None else as_folder(store.prefix)
-    reader = StoreReader(store.client, store.revision)
+    reader = open_reader(store.client, prefix, store.revision)
     out.begin("<store>")
     for page in reader.pages(*prefix_range(prefix)):
         for stored in page:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from bisect import bisect_right
 from collections.abc import Iterator
+from typing import Generic, TypeVar
 
 from kvnode.base.codes import Code, Grpc
 from kvnode.base.errors import RequestError
@@ -11,37 +12,50 @@ from kvnode.base.limits import PIPELINE_READ_BYTES, PIPELINE_READ_KEYS_MAX
 from kvnode.base.times import When
 from kvnode.client.client import Client
 from kvnode.client.results import KeyValue, RangeResult
+from kvnode.pipeline.archives import Archive, Excerpt
 from kvnode.pipeline.errors import PipelineError, check_when
 
 _FIRST_LIMIT = 32
+_Store = TypeVar("_Store", bound=Client | Excerpt)
 
 
-def find_revision(client: Client, name: str, when: When) -> int:
+def find_revision(client: Client | Excerpt, name: str, when: When) -> int:
     """Returns the revision that the argument `name` means. For a time, that is the last until then.
 
     Errors: TypeError, PipelineError, and those of `Client.revision_at`.
     """
     when = check_when(name, when)
-    return when if isinstance(when, int) else client.revision_at(when)
+    if isinstance(when, int):
+        return when
+    assert isinstance(client, Client)       # an excerpt has found its revision already
+    return client.revision_at(when)
 
 
-class StoreReader:
+def open_reader(store: Client | Archive, prefix: bytes, when: When) -> StoreReader:
+    """Returns a reader of a prefix at a revision or time, or at the newest one if `when` is 0."""
+    if isinstance(store, Archive):
+        excerpt = store.excerpt(prefix, check_when("revision", when))
+        return StoreReader(excerpt, excerpt.revision)
+    return StoreReader(store, when)
+
+
+class StoreReader(Generic[_Store]):
     """All its reads see `revision`, which may be a time. If it is 0, the first read sets it.
 
     After the first read, threads may share it.
     """
 
     def __init__(
-        self, client: Client, revision: When = 0, keys_only: bool = False,
+        self, client: _Store, revision: When = 0, keys_only: bool = False,
         serializable: bool = False, stamps: bool = False,
     ) -> None:
-        if not isinstance(client, Client):
+        if not isinstance(client, Client | Excerpt):
             raise TypeError(f"expected a client from kvnode.connect, not {type(client).__name__}")
         revision = find_revision(client, "revision", revision)
         if revision < 0:
             raise PipelineError(f"there is no revision {revision}: revisions start at 1")
         self.revision = revision
-        self.client = client
+        self.client: _Store = client
         self._keys_only = keys_only
         self._serializable = serializable
         self._stamps = stamps

@@ -13,10 +13,15 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
+from pyrage import x25519
 
+from kvnode import pipeline
+from kvnode.backup.archive import Archive
 from kvnode.backup.storage import open_storage
+from kvnode.base.times import format_iso, from_ms
 from kvnode.cli.main import run
 from kvnode.client.client import Client
+from tests.support.archives import ArchiverProcess, wait_archived
 from tests.support.etcd import Etcd, find, why_missing
 from tests.support.node import ROOT, Node
 from tests.support.s3 import s3_bucket
@@ -130,3 +135,40 @@ def test_documented_encryption_works_with_the_real_age_and_zstd(
     assert [part.suffix for part in tmp_path.glob("backups/kvnode/*/*")] == [".age"]
     # A restore checks the hash at the end of the snapshot.
     assert run(["snapshot", "restore", f"{tmp_path}/backup.db", f"--data-dir={tmp_path}/own"]) == 0
+
+
+@pytest.mark.slow(seconds=20)
+def test_an_encrypted_archive_in_s3_restores_and_rolls_back_but_shows_nothing(
+    s3: None, tmp_path: Path, capfd: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Only the commands that read get the private key."""
+    place, identity = "s3://backups/prod", x25519.Identity.generate()
+    archive = Archive(open_storage(place))
+    with Node(tmp_path / "live") as node, Client(node.endpoint, timeout=60) as client:
+        monkeypatch.setenv("KVNODE_ENDPOINTS", url := f"http://{node.address}")
+        client.put("/shop/secret-early", "secret value")
+        with ArchiverProcess(place, url, "--keep", "30d", f"--encrypt-to={identity.to_public()}"):
+            wait_archived(archive, client)
+            pipeline.plan(client, {"secret-late": "secret value"}, prefix="/shop/").apply(
+                message="secret message")
+            before = format_iso(from_ms(wait_archived(archive, client).end_ms - 1))
+            client.delete("/shop/", prefix=True)
+            client.compact(client.put("/other", "stays").revision)
+            wait_archived(archive, client)
+        (tmp_path / "key").write_text(str(identity))
+        monkeypatch.setenv("KVNODE_IDENTITY", f"{tmp_path}/key")
+        for command in (
+            f"backup restore --from {place} --at {before} --data-dir {tmp_path}/restored",
+            f"history --archive {place} --prefix /shop/ --since 7d",
+            f"rollback --archive {place} --prefix /shop/ --to {before}",
+        ):
+            assert run(command.split()) == 0, command
+        assert re.search(r"127\.0\.0\.1.*secret message", capfd.readouterr().out)
+        shop = [b"/shop/secret-early", b"/shop/secret-late"]
+        assert [kv.key for kv in client.range("", prefix=True).kvs] == [b"/other", *shop]
+    with Node(tmp_path / "restored") as node, Client(node.endpoint, timeout=60) as client:
+        assert [kv.key for kv in client.range("", prefix=True).kvs] == shop
+    names = [row["path"] for page in archive.storage.store.list() for row in page]
+    assert {name.rpartition(".")[2] for name in names} == {"age", "json"}
+    for name in names:
+        assert not re.search(rb"secret|shop|127\.0\.0", name.encode() + archive.storage.read(name))

@@ -20,6 +20,9 @@ def s3_bucket(monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
         url = f"http://{host}:{port}"
         urllib.request.urlopen(urllib.request.Request(f"{url}/backups", method="PUT")).close()
         monkeypatch.setenv("AWS_ENDPOINT_URL", url)
+        # Without these, obstore would ask the cloud's metadata service.
+        monkeypatch.setenv("AWS_ACCESS_KEY_ID", "key")
+        monkeypatch.setenv("AWS_SECRET_ACCESS_KEY", "secret")
         yield
     finally:
         server.stop()

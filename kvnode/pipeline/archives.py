@@ -1,0 +1,72 @@
+"""What the pipeline needs from an archive, to read the past there instead of in a cluster.
+
+kvnode/backup/source implements it. Callers: store_reader, revisions, reversal.
+"""
+
+from __future__ import annotations
+
+from abc import ABC, abstractmethod
+from collections.abc import Iterator
+from datetime import datetime
+from typing import NamedTuple
+
+from kvnode.client.results import Event, RangeResult
+
+Point = int | datetime
+"""A revision or a time."""
+
+
+class Gap(NamedTuple):
+    """A span about which an archive knows too little. None is an open end. `text` explains it."""
+
+    start: datetime | None
+    end: datetime | None
+    text: str
+
+
+class Excerpt(ABC):
+    """The keys of one prefix, from `revision` on. Its methods are those of `Client`."""
+
+    revision: int
+
+    @abstractmethod
+    def range(
+        self, key: bytes, range_end: bytes, *, limit: int, revision: int, **options: bool
+    ) -> RangeResult:
+        """Reads keys with values and without stamps, whatever the `options`. Threads may share it.
+
+        `count` tells only whether there are more keys than `limit`.
+        """
+
+    @abstractmethod
+    def past_events(
+        self, key: bytes, range_end: bytes, *, start_revision: int
+    ) -> Iterator[list[Event]]:
+        """Yields the changes up to the excerpt's last revision, in lists of whole revisions."""
+
+
+class Archive(ABC):
+    """The recorded past of a cluster. `kvnode.backup.source.ArchiveSource` opens one.
+
+    A time or revision that it does not have raises CallerError, and damage CorruptionError.
+    """
+
+    @abstractmethod
+    def excerpt(self, prefix: bytes, first: Point, last: int = 0) -> Excerpt:
+        """Loads a prefix as it was at `first`, and at each later revision up to `last`.
+
+        If `first` is 0, it means the newest revision.
+        """
+
+    @abstractmethod
+    def replay(
+        self, key: bytes, range_end: bytes, since: Point, until: Point
+    ) -> Iterator[list[Event]]:
+        """Yields the changes of a key or a prefix with their stamps, in lists of whole revisions.
+
+        A bound of 0 is open. It continues after a gap, so the caller must report `gaps`.
+        """
+
+    @abstractmethod
+    def gaps(self, since: Point, until: Point) -> list[Gap]:
+        """Returns what `replay` can't tell within these bounds, the oldest first."""
