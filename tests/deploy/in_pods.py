@@ -15,12 +15,16 @@ from pathlib import Path
 
 import pytest
 import zmq
+from pyrage import x25519
 
+from kvnode.backup.archive import Archive
+from kvnode.backup.storage import Folder
 from kvnode.base.errors import UnavailableError, UncertainError
 from kvnode.client.client import Client
 from kvnode.client.credentials import Credentials
 from tests.deploy.kubernetes import CHART, SECONDS_MAX, api_server
 from tests.deploy.pods import Pods
+from tests.support.archives import wait_archived
 from tests.support.authority import CLIENT, SERVER, Authority, Certificate
 from tests.support.linear import wait_until
 from tests.support.netns import HUB, Net
@@ -181,6 +185,24 @@ def test_three_lost_volumes(pods: Pods, client: Client) -> None:
         restore(pods, pod, backup)
     assert len(voters(client)) == 3
     assert client.get("first") and client.auth_status().enabled
+
+
+def test_the_archiver(pods: Pods, client: Client) -> None:
+    identity = x25519.Identity.generate()
+    pods.namespace.kubectl("create", "secret", "generic", "age",
+                           f"--from-literal=identity={identity}")
+    own = {"follow": True, "encryptTo": [str(identity.to_public())], "identitySecret": "age"}
+    pods.namespace.release(VALUES | {"backup": VALUES["backup"] | own})
+    archiver, archive = pods.start_archiver(), Archive(Folder(str(pods.folder / "backups")))
+    wait_archived(archive, client)
+    client.put("first", "after the snapshot")
+    wait_archived(archive, client)
+    assert "\nkvnode_archive_lag_seconds " in archiver.get("metrics", "/metrics", 60)
+    archiver.delete()
+    assert {path.suffix for path in (pods.folder / "backups").rglob("*.zst*")} == {".age"}
+    with maintenance(pods, 0) as pod:
+        restore(pods, pod, "")
+    assert client.get("first").value == b"after the snapshot"
 
 
 def test_a_restore_with_forgotten_claims(pods: Pods, client: Client) -> None:

@@ -131,6 +131,14 @@ class Pods:
         job = self.namespace.get("cronjob/kvnode-backup")["spec"]["jobTemplate"]["spec"]
         return run(*self._command("backup", job["template"]["spec"]))
 
+    def start_archiver(self) -> Pod:
+        """Creates the Deployment's pod in the last network, without waiting for it."""
+        spec = self.namespace.get("deployment/kvnode-archiver")["spec"]["template"]["spec"]
+        address, prefix = self.net.hosts[-1]
+        pod = Pod([*prefix, *self._command("archiver", spec)], spec["containers"][0], address)
+        pod.begin()
+        return pod
+
     def exec(self, name: str, *command: str) -> str:
         """Runs a command with the variables and volumes of a pod, and returns its output."""
         return run(*self._command(name, self.namespace.get(f"pod/{name}")["spec"], command))

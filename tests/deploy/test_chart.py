@@ -15,6 +15,7 @@ import yaml
 from kvnode import __version__
 from kvnode.base.config_loading import load_config
 from kvnode.base.errors import UnavailableError
+from kvnode.cli.backup import backup
 from kvnode.server import founding_record
 from tests.deploy.kubernetes import CHART, ApiServer, Namespace, api_server, run
 from tests.deploy.programs import program
@@ -36,10 +37,13 @@ EVERYTHING = {
     "podAnnotations": {"prometheus.io/scrape": "true"},
     "listenAddress": "[::]",
 }
+ARCHIVER = {"to": "s3://bucket/kvnode", "follow": True, "envSecret": "s3", "identitySecret": "age",
+            "encryptTo": ["age1first", "ssh-ed25519 second"]}
 VALUES = {
     "defaults": {},
     "everything": EVERYTHING,
     "maintenance": EVERYTHING | {"maintenance": [0, 4]},
+    "archiver": EVERYTHING | {"backup": ARCHIVER},
     "passwords": {
         "tls": {"serverSecret": "a", "clientSecret": "b", "requireClientCertificates": False},
         "backup": {"to": "s3://bucket/kvnode", "serviceAccountName": "default"},
@@ -62,6 +66,7 @@ def pods_of(objects: list[Any]) -> list[Any]:
     pods = of_kind(objects, "Pod")
     for job in of_kind(objects, "CronJob"):
         pods.append(job["spec"]["jobTemplate"]["spec"]["template"])
+    pods += [found["spec"]["template"] for found in of_kind(objects, "Deployment")]
     (members,) = of_kind(objects, "StatefulSet")
     member = members["spec"]["template"]
     member["spec"]["volumes"].append({"name": "data", "persistentVolumeClaim": {"claimName": "a"}})
@@ -94,6 +99,9 @@ def test_lint() -> None:
     ({"tls": {"clientSecret": "client"}}, "clientSecret"),
     ({"backup": {"to": "/backups"}}, "to"),     # It would end with its pod.
     ({"backup": {"to": "/tmp", "claim": "backups"}}, "to"),
+    ({"backup": {"follow": True}}, "to"),
+    ({"backup": ARCHIVER | {"keepFor": 30}}, "keepFor"),
+    ({"backup": ARCHIVER | {"encryptTo": ["AGE-SECRET-KEY-1"]}}, "encryptTo"),
     ({"flags": {"force-new-cluster": True}}, "force-new-cluster"),
     ({"flags": {"initial-cluster-state": "new"}}, "initial-cluster-state"),
     ({"flags": {"-name": "a"}}, "-name"),
@@ -133,14 +141,27 @@ def test_history_is_compacted_unless_that_is_turned_off(flags: object, retention
 def test_only_a_maintenance_pod_among_the_tools_may_write_the_record(account: str) -> None:
     values = {"backup": {"to": "s3://bucket", "serviceAccountName": account}}
     objects = render(values | {"maintenance": [0]})
-    maintenance, backup, _ = (pod["spec"] for pod in pods_of(objects))
+    maintenance, job, _ = (pod["spec"] for pod in pods_of(objects))
     (binding,) = of_kind(objects, "RoleBinding")
     assert maintenance["serviceAccountName"] in [row["name"] for row in binding["subjects"]]
     assert maintenance["serviceAccountName"] == (account or "kvnode")
     assert maintenance["automountServiceAccountToken"]
-    assert not backup["automountServiceAccountToken"]
-    assert backup.get("serviceAccountName", "") == account
+    assert not job["automountServiceAccountToken"]
+    assert job.get("serviceAccountName", "") == account
     assert len(of_kind(render(values), "RoleBinding")[0]["subjects"]) == 1
+
+
+@pytest.mark.parametrize("follow", [False, True])
+def test_a_job_or_the_archiver_encrypts_without_the_private_key(follow: bool) -> None:
+    objects = render({"backup": ARCHIVER | {"follow": follow}, "maintenance": [0]})
+    maintenance, storing, member = pods_of(objects)
+    (container,) = storing["spec"]["containers"]
+    args = backup[""].parse("backup", container["command"][2:])
+    assert (args.follow, args.encrypt_to) == (follow, "age1first,ssh-ed25519 second")
+    assert container["envFrom"] == [{"secretRef": {"name": "s3"}}]
+    assert ['"age"' in json.dumps(pod) for pod in (maintenance, storing, member)] == [
+        True, False, False]
+    assert [found["spec"]["replicas"] for found in of_kind(objects, "Deployment")] == [0] * follow
 
 
 def test_a_client_certificate_does_not_make_a_member() -> None:

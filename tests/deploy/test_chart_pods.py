@@ -15,7 +15,7 @@ pytestmark = pytest.mark.deploy
 @pytest.mark.parametrize("name", [
     "rolling_restart_and_one_lost_volume", "two_lost_volumes", "three_lost_volumes",
     "a_restore_with_forgotten_claims", "a_recovery_with_forgotten_claims_is_undone",
-    "resizing_and_founding_again",
+    "resizing_and_founding_again", "the_archiver",
 ])
 def test_pods(name: str) -> None:
     if reason := missing():

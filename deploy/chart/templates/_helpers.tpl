@@ -119,16 +119,26 @@ terminationMessagePolicy: FallbackToLogsOnError
 {{- end }}
 {{- end -}}
 
+{{/* Takes the values of `backup`. The words that the CronJob and the archiver share, as JSON. */}}
+{{- define "kvnode.backupCommand" -}}
+{{- $words := list "kvnode" "backup" (printf "--to=%s" .to) }}
+{{- range .encryptTo }}
+{{- $words = append $words (printf "--encrypt-to=%s" .) }}
+{{- end }}
+{{- toJson $words }}
+{{- end -}}
+
 {{/*
 The spec of a pod that can reach the backups. It takes a dictionary: root, command, and optionally
-env (more variables) and claim (a member's volume).
+env (more variables), claim (a member's volume) and serves (it keeps running, and has metrics).
+Only a pod with a member's volume restores, so only that gets the private key.
 */}}
 {{- define "kvnode.toolPod" -}}
 {{- $root := .root }}
 {{- $backup := $root.Values.backup }}
-{{- $secrets := dict "client" $root.Values.tls.clientSecret -}}
+{{- $secrets := dict "client" $root.Values.tls.clientSecret "identity" (and .claim $backup.identitySecret) -}}
 {{ include "kvnode.pod" $root }}
-restartPolicy: Never
+restartPolicy: {{ if .serves }}Always{{ else }}Never{{ end }}
 {{- /* A restore or recovery on a member's volume writes the founding record. */}}
 automountServiceAccountToken: {{ not (empty .claim) }}
 {{- with $backup.serviceAccountName | default (and .claim (include "kvnode.name" $root)) }}
@@ -137,8 +147,15 @@ serviceAccountName: {{ quote . }}
 containers:
   - {{ include "kvnode.container" $root | indent 4 | trim }}
     command: {{ toJson .command }}
+    {{- if .serves }}
+    ports:
+      - {name: metrics, containerPort: 2381}
+    {{- end }}
     env:
       {{- include "kvnode.env" (list $root (include "kvnode.serviceURL" $root)) | nindent 6 }}
+      {{- if $secrets.identity }}
+      - {name: KVNODE_IDENTITY, value: /etc/kvnode/identity/identity}
+      {{- end }}
       {{- range $name, $value := .env }}
       - {name: {{ $name }}, value: {{ quote $value }}}
       {{- end }}

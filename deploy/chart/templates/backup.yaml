@@ -1,6 +1,6 @@
 {{- with .Values.backup }}
-{{- if .to }}
-{{- $command := list "kvnode" "backup" (printf "--to=%s" .to) (printf "--keep=%d" (int .keep)) -}}
+{{- if and .to (not .follow) }}
+{{- $command := append (include "kvnode.backupCommand" . | fromJsonArray) (printf "--keep=%d" (int .keep)) -}}
 apiVersion: batch/v1
 kind: CronJob
 metadata:
