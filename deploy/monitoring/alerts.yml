@@ -35,6 +35,16 @@ groups:
           summary: "No member of {{ $labels.job }} answers scrapes."
           runbook_url: docs/operations.md#the-quorum-is-lost
 
+      - alert: KvnodeMemberLags
+        expr: |-
+          max by (job) (min_over_time(etcd_server_proposals_committed_total{job=~".*kvnode.*"}[2m]))
+            - on (job) group_right etcd_server_proposals_applied_total{job=~".*kvnode.*"} > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} lacks {{ $value }} entries that are two minutes old."
+          runbook_url: docs/operations.md#a-standby-at-another-site
+
       - alert: KvnodeClusterIdMismatch
         expr: increase(kvnode_cluster_id_mismatches_total{job=~".*kvnode.*"}[5m]) > 0
         labels: {severity: critical}

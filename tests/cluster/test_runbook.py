@@ -8,26 +8,34 @@ from __future__ import annotations
 
 import os
 import re
+import shlex
 import shutil
 import signal
 import subprocess
 import sys
 import textwrap
+import time
 from collections.abc import Callable, Iterator
 from contextlib import suppress
 from itertools import count
 from pathlib import Path
 
 import pytest
+from pyrage import x25519
 
+from kvnode.backup.archive import Archive
+from kvnode.backup.storage import Folder
 from kvnode.base.errors import KvnodeError, RequestError
+from kvnode.base.times import format_iso
 from kvnode.client.client import Client
 from kvnode.client.credentials import Credentials
+from tests.support.archives import wait_archived
 from tests.support.authority import Authority
 from tests.support.cluster import Cluster, MemberNode
 from tests.support.membership import wait
+from tests.support.node import CLI
 from tests.support.paths import ROOT
-from tests.support.process import free_ports
+from tests.support.process import Server, free_ports
 
 PAGE = (ROOT / "docs/operations.md").read_text()
 BLOCKS = {
@@ -90,11 +98,15 @@ class Operator:
             with self.root(node) as client:     # The read waits until this member has everything.
                 self.ids[node] = f"{client.range('KEY').header.member_id:x}"
 
-    def run(self, block: str, own: dict[str, object] | None = None, check: bool = True) -> str:
-        """Runs a block after the page's exports, and returns its output. It answers yes."""
+    def script(self, text: str, own: dict[str, object] | None = None) -> str:
+        """Replaces the examples in `text` with this cluster's addresses, and with `own`."""
         real = {f"10.0.0.{n}:2379": node.address for n, node in enumerate(self.nodes, 1)}
         real |= {example: str(value) for example, value in (own or {}).items()}
-        script = re.sub("|".join(map(re.escape, real)), lambda m: real[m[0]], EXPORTS + block)
+        return re.sub("|".join(map(re.escape, real)), lambda m: real[m[0]], text)
+
+    def run(self, block: str, own: dict[str, object] | None = None, check: bool = True) -> str:
+        """Runs a block after the page's exports, and returns its output. It answers yes."""
+        script = self.script(EXPORTS + block, own)
         path = f"{Path(sys.executable).parent}{os.pathsep}{os.environ['PATH']}"
         done = subprocess.run(
             ["timeout", str(SECONDS_MAX), "bash", "-ec" if check else "-c", END_JOBS + script],
@@ -208,6 +220,76 @@ def test_the_quorum_is_lost(operator: Operator) -> None:
     survivor.start()
     for node in lost:
         operator.add_again(node)
+
+
+@pytest.mark.slow(seconds=60)
+def test_a_standby_at_another_site(operator: Operator) -> None:
+    add, promote = BLOCKS["A standby at another site"]
+    old_site, standby = [*operator.nodes], operator.cluster.new_node("standby")
+    operator.nodes.remove(standby)
+    flag(standby, "--listen-client-urls", f"https://{standby.address}")
+    flag(standby, "--listen-zmq-urls", "off")
+    printed = operator.run(add, {"https://10.0.9.1:2380": standby.peer_url})
+    flag(standby, "--initial-cluster", re.findall(r'ETCD_INITIAL_CLUSTER="(.*)"', printed)[0])
+    try:
+        standby.start()
+        with operator.root() as client:
+            lease = client.grant(3600).id
+            revision = client.put("leased", "1", lease=lease).revision
+        wait(lambda: operator.metric(standby, "etcd_debugging_mvcc_current_revision") == revision)
+        operator.cluster.kill()
+        logged("this member has no leader", standby)
+        assert operator.metric(standby, "etcd_server_is_learner") == 1
+        standby.stop()
+        assert "Recovered" in operator.run(promote, {DATA_DIR: standby.data_dir})
+        standby.start()
+        with operator.root(standby) as client:
+            assert client.time_to_live(lease, keys=True).keys == [b"leased"]
+            assert client.put("new site", "1").revision > revision + 1_000_000_000
+        for node in old_site:       # They return together, so they could form a quorum.
+            node.begin()
+        for node in old_site:
+            logged("permanently removed", node)
+            node.wait_end()
+            with pytest.raises(RuntimeError, match="removed"):
+                node.start()
+    except BaseException:
+        standby.kill()
+        raise
+    operator.nodes[0] = standby
+    for node in operator.nodes[1:]:
+        operator.add_again(node)
+
+
+@pytest.mark.slow(seconds=60)
+def test_someone_deleted_the_wrong_keys(operator: Operator) -> None:
+    from_the_cluster, from_the_archive, roll_back = BLOCKS["Someone deleted the wrong keys"]
+    place = operator.folder / "archive"
+    archive, identity = Archive(Folder(str(place))), x25519.Identity.generate()
+    (operator.folder / "ops.key").write_text(str(identity))
+    archiver = Server(["bash", "-c", operator.script(
+        f"cd {operator.folder}\n{EXPORTS}exec {shlex.join(CLI)} backup --to {place} --follow "
+        f"--encrypt-to {identity.to_public()}")], lambda line: True)
+
+    with operator.root() as client, archiver:
+        wait_archived(archive, client)
+        for name in "abc":
+            client.put(f"/shop/{name}", name)
+        for number, block in enumerate((from_the_cluster, from_the_archive, roll_back)):
+            stamp = client.get("/shop/c", stamps=True).stamp
+            wait(lambda stamp=stamp: time.time() * 1000 > stamp.time_ms + 1)
+            mistake = client.delete("/shop/", prefix=True).revision
+            other = client.put("/other", str(number)).revision
+            if "--archive" in block:
+                wait_archived(archive, client)
+                client.compact(other)
+            printed = operator.run(f"export KVNODE_IDENTITY=ops.key\n{block}", {
+                "4711": mistake, "s3://backups/prod": place,
+                "2027-01-05T12:00Z": format_iso(stamp.time)})
+            if "kvnode history" in block:
+                assert re.search(rf"^revision {mistake}\b.*root", printed, re.MULTILINE)
+            assert b"".join(kv.value for kv in client.range("/shop/", prefix=True).kvs) == b"abc"
+            assert client.get("/other").mod_revision == other
 
 
 def move(operator: Operator, *nodes: MemberNode) -> None:

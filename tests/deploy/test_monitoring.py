@@ -135,6 +135,9 @@ def test_each_alert_links_to_its_section() -> None:
      "65m"),
     ("KvnodeClusterIdMismatch", {"kvnode_cluster_id_mismatches_total": "0x60 0+60x60 3600x60"},
      ["50m", "150m"], "65m"),
+    ("KvnodeMemberLags", {"etcd_server_proposals_committed_total": "100+100x90 9100x90",
+                          "etcd_server_proposals_applied_total": "50+100x30 3050x30 9100x120"},
+     ["29m", "150m"], "50m"),
 ])
 def test_when_an_alert_fires(
     tmp_path: Path, alert: str, series: dict[str, str], quiet_at: list[str], fires_at: str
