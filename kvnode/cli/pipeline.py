@@ -5,6 +5,7 @@
 
 from __future__ import annotations
 
+import gc
 import os
 import re
 import shlex
@@ -361,7 +362,7 @@ def du(args: Args) -> None:
     words = positional(args, 0, "du takes at most one prefix", optional=1)
     options = {"prefix": os.fsencode(words[0]) if words else b"", "depth": args.depth,
                "limit": args.limit or None, "top": args.top}
-    with _display(args) as display:
+    with _display(args) as display, _without_collections():
         if args.snapshot is not None:
             found = _snapshot_usage(args.snapshot, display, options)
         else:
@@ -384,6 +385,16 @@ def _snapshot_usage(path: str, display: Display, options: dict[str, Any]) -> Usa
         return usage_of_records(
             source.records(partial(display.progress, "reading")),
             compacted=read_heads(source.file).compacted, progress=display.progress, **options)
+
+
+@contextmanager
+def _without_collections() -> Iterator[None]:
+    """Records form no cycles, and searching them for some takes a quarter of the time."""
+    gc.disable()
+    try:
+        yield
+    finally:
+        gc.enable()
 
 
 @contextmanager

@@ -92,7 +92,8 @@ class Source:
                 page.append(record := KeyValue.decode(data))
             except DecodeError:
                 raise CorruptionError("a record is malformed", str(self.path)) from None
-            record.mod_revision = int.from_bytes(revision[:8])      # a deletion holds only its key
+            if not record.version:      # a deletion holds only its key
+                record.mod_revision = int.from_bytes(revision[:8])
             size += len(data) + _RECORD_OVERHEAD_BYTES
             if size > page_end:
                 count += len(page)

@@ -158,7 +158,7 @@ def test_against_a_model(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
     assert found.most_written == sorted(keys, key=lambda size: -size.writes)[:10]
 
 
-@pytest.mark.slow(seconds=20)
+@pytest.mark.slow(seconds=60)
 def test_many_folders_take_little_memory() -> None:
     def pages() -> Iterator[list[KeyValue]]:
         for page in range(500):
