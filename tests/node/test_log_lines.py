@@ -7,7 +7,6 @@ import json
 import logging
 import signal
 import subprocess
-import time
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
@@ -17,7 +16,7 @@ from typing import Any
 import pytest
 
 import kvnode
-from kvnode.base.errors import RequestError
+from kvnode.base.errors import RequestError, UnavailableError
 from kvnode.client.credentials import Credentials
 from kvnode.server.process import TextFormatter
 from tests.faults.disk_faults import why_not
@@ -165,10 +164,14 @@ def test_a_slow_disk_and_a_slow_applier(tmp_path: Path) -> None:
                 wait_until("the commit", lambda: (now := grpc.status()).raft_index
                            > now.raft_applied_index)
                 calls.append(pool.submit(client.get, f"{door}/read"))
-                time.sleep(1.5)     # this is the fault
+                with (kvnode.Client(f"http://{node.address}", 1.5) as impatient,
+                      pytest.raises(UnavailableError)):
+                    impatient.get(f"{door}/given-up")
             for call, key in zip(calls, ("applier", "read"), strict=True):
                 call.result()
                 assert stages(f"{door}/{key}") == {"applying"}
+            assert log.wait(SLOW, key=f"{door}/given-up", code="CANCELLED")["stage"] == "applying"
+        assert any("remote" in line and "key" not in line for line in log.lines(SLOW, method=RANGE))
 
 
 def test_changes_of_users_roles_and_history(tmp_path: Path) -> None:

@@ -129,10 +129,13 @@ cdef class ReadQueue:
 
     cdef int note(self, const ReadItem *item, kv_slice body, int code, size_t size) except -1:
         """Reports a read of the current set if it was slow. Its response has `size` bytes."""
-        if self.writers.slow.wants(&item.ref, self.started_ns):
-            self.writers.slow.note(&item.ref, KIND_TXN if item.flags & READ_TXN else KIND_RANGE,
-                                   body, code, size, self.longs.queued_ns, self.started_ns)
-        return 0
+        if not self.writers.slow.wants(&item.ref, self.started_ns):
+            return 0
+        cdef RequestHandle ref = item.ref
+        if not self.writers.of(&ref).alive(&ref):
+            ref.account = 0      # its own may belong to another client by now
+        return self.writers.slow.note(&ref, KIND_TXN if item.flags & READ_TXN else KIND_RANGE,
+                                      body, code, size, self.longs.queued_ns, self.started_ns)
 
     cdef int refuse_set(self, ReadSet *s, int code) except -1:
         self.longs.queued_ns, self.started_ns = s.since_ns, meter_now_ns()
@@ -159,9 +162,10 @@ cdef class ReadQueue:
         self.admission.use_snapshot(reader)
         for item in s.items:
             writer = self.writers.of(&item.ref)
-            if not writer.alive(&item.ref):
-                continue
             p = s.bodies.p + item.at
+            if not writer.alive(&item.ref):
+                self.note(&item, kv_slice(p, item.n), CODE_CANCELLED, 0)
+                continue
             account = self.accounts.of(&item.ref)
             if self.accounts.full(account) or self.accounts.had_turn(account):
                 self.accounts.wait(&item.ref, KIND_RANGE, item.flags, NULL, p, item.n)

@@ -718,8 +718,10 @@ cdef class Streams(Calls):
     cdef int count_end(self, Stream *s, int status) except -1:
         cdef Route *r = s.route
         cdef uint64_t us = self.now() - s.started_us
-        if 0 < self.slow_us < us and not (r.client_streams or r.server_streams
-                                          or s.timed_by_method):
+        # A method can't report when, or from where, a client has given up.
+        cdef bint reported = s.timed_by_method and status not in (
+            GRPC_CANCELLED, GRPC_DEADLINE_EXCEEDED)
+        if 0 < self.slow_us < us and not (r.client_streams or r.server_streams or reported):
             if self.slow_count < SLOW_MAX:
                 self.slow_calls.append(
                     (<str> r.path, us, status, client_of(s.account, s.user), s.received))
