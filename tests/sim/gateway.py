@@ -167,6 +167,7 @@ class Gateway(real.Gateway):
         self.view = View(host)
         absent: Any = Absent()
         self.http2 = self.native = self.admin = self.member = absent
+        self.stages = self.slow_log = absent
         self.hashes = self.keep_alives = absent
         self.create_queues()
         self.create_request_paths(OwnResponses())   # no client uses gRPC
