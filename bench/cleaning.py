@@ -10,7 +10,7 @@ import argparse
 import asyncio
 import sys
 import time
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from math import ceil, inf
 from pathlib import Path
@@ -169,6 +169,18 @@ def restarts(options: Options) -> Iterator[Figure]:
 CASES = {case.__name__: case for case in (freeing, defrag, leases, restarts)}
 
 
+def print_figures(rows: Iterable[tuple[str, Figure]]) -> int:
+    """Prints the figures of each case in Markdown. Returns 1 if one is outside its bound."""
+    missed = False
+    print("| case | figure | value | at most | |\n|---|---|---|---|---|")
+    for case, (name, value, most) in rows:
+        missed |= value > most
+        bound = "" if most == inf else f"{most:,.0f}"
+        verdict = "**missed**" if value > most else ""
+        print(f"| {case} | {name} | {value:,.1f} | {bound} | {verdict} |", flush=True)
+    return int(missed)
+
+
 def main(argv: Sequence[str] | None = None) -> int:
     """Prints a table in Markdown. Returns 1 if a figure is outside its bound."""
     parser = argparse.ArgumentParser(description=__doc__)
@@ -176,17 +188,10 @@ def main(argv: Sequence[str] | None = None) -> int:
     parser.add_argument("--seconds", type=float, default=0,
                         help="of load (default: 600 for freeing, 45 for defrag, 5 for leases)")
     args = parser.parse_args(argv)
-    missed = False
-    print("| case | figure | value | at most | |\n|---|---|---|---|---|")
     with TemporaryDirectory() as folder:
         options = Options(keys=0, seconds=args.seconds, rounds=1, folder=Path(folder) / "run")
-        for case in [args.case] if args.case else CASES:
-            for name, value, most in CASES[case](options):
-                missed |= value > most
-                bound = "" if most == inf else f"{most:,.0f}"
-                verdict = "**missed**" if value > most else ""
-                print(f"| {case} | {name} | {value:,.1f} | {bound} | {verdict} |", flush=True)
-    return int(missed)
+        return print_figures((case, figure) for case in ([args.case] if args.case else CASES)
+                             for figure in CASES[case](options))
 
 
 if __name__ == "__main__":

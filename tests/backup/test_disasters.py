@@ -30,7 +30,7 @@ from tests.support.paths import ROOT
 from tests.support.s3 import s3_bucket
 
 
-@pytest.mark.slow(seconds=20)
+@pytest.mark.slow(seconds=10)
 @pytest.mark.parametrize("in_s3", [False, True])
 def test_the_documented_commands_work(
     tmp_path: Path, in_s3: bool, monkeypatch: pytest.MonkeyPatch
@@ -94,7 +94,7 @@ def test_two_archivers_are_killed_while_they_prune(tmp_path: Path) -> None:
         assert run(["backup", "verify", "--from", archive.storage.place, "--against", url]) == 0
 
 
-@pytest.mark.slow(seconds=40)
+@pytest.mark.slow(seconds=25)
 @pytest.mark.parametrize("server", [Node, Etcd])
 def test_a_revision_of_100_000_changes_is_restored_whole(tmp_path: Path, server: Any) -> None:
     """The deletion is larger than a file. From kvnode, it arrives in many fragments."""
@@ -113,7 +113,7 @@ def test_a_revision_of_100_000_changes_is_restored_whole(tmp_path: Path, server:
     assert restored(archive, revision=revision) == []
 
 
-@pytest.mark.slow(seconds=60)
+@pytest.mark.slow(seconds=20)
 def test_the_watched_member_freezes_and_the_cluster_is_recovered(tmp_path: Path) -> None:
     archive, cluster = Archive(Folder(str(tmp_path / "archive"))), Cluster(tmp_path, 3)
     try:
@@ -148,7 +148,7 @@ def everything(server: ApiServer) -> dict[str, Any]:
 
 
 @pytest.mark.deploy
-@pytest.mark.slow(seconds=90)
+@pytest.mark.slow(seconds=45)
 def test_kubernetes_gets_a_deleted_namespace_back(tmp_path: Path) -> None:
     archive = Archive(Folder(str(tmp_path / "archive")))
     (tmp_path / "members").mkdir()
