@@ -167,11 +167,12 @@ class Stalling(Folder):
 
     def __init__(self, path: str) -> None:
         super().__init__(path)
-        self.works = threading.Event()
+        self.works, self.hangs = threading.Event(), threading.Event()
         self.works.set()
 
     def write(self, name: str, data: bytes) -> None:
         if not self.works.is_set():
+            self.hangs.set()
             self.works.wait()
             raise DiskError("timed out")
         super().write(name, data)
@@ -190,7 +191,7 @@ def test_a_stalled_bucket_stops_the_reading_and_raises_the_lag(
                    lambda: archiver.lag() < (time.monotonic() - idle_since) / 3)
         storage.works.clear()
         try:
-            wait_until("the lag rises", lambda: archiver.lag() > 0.5)
+            wait_until("the lag rises", lambda: storage.hangs.is_set() and archiver.lag() > 0.5)
             for number in range(100):
                 last = client.put(f"key{number % 5}", bytes(40_000)).revision
             stalled_at = time.monotonic()
@@ -302,6 +303,7 @@ def test_etcd_is_rewound_under_the_same_cluster_id(
                 states.append((moment(), live(client)))
                 following.wait(client)
         shutil.rmtree(tmp_path / "etcd")
+        wait_until("a snapshot gets another second", lambda: time.time() > states[0][0] / 1000 + 1)
     assert restored(reader) == states[-1][1]
     assert restored(reader, time_ms=states[0][0]) == states[0][1]
     assert restored(reader, time_ms=states[1][0]) == states[1][1]
