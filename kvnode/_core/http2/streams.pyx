@@ -723,8 +723,7 @@ cdef class Streams(Calls):
             GRPC_CANCELLED, GRPC_DEADLINE_EXCEEDED)
         if 0 < self.slow_us < us and not (r.client_streams or r.server_streams or reported):
             if self.slow_count < SLOW_MAX:
-                self.slow_calls.append(
-                    (<str> r.path, us, status, client_of(s.account, s.user), s.received))
+                self.slow_calls.append((<str> r.path, us, status, client_of(s.account, s.user)))
             self.slow_count += 1
         RPCS_HANDLED.add(
             1, r.series * GRPC_CODES + (status if 0 <= status < GRPC_CODES else GRPC_UNKNOWN))
@@ -738,7 +737,7 @@ cdef class Streams(Calls):
     def take_slow(self) -> tuple:
         """Returns and resets the first SLOW_MAX slow calls, and the number of all.
 
-        A call is (path, microseconds, status, (user, author, address), bytes received).
+        A call is (path, microseconds, status, (user, author, address)).
         """
         out = self.slow_calls, self.slow_count
         self.slow_calls = []

@@ -154,8 +154,8 @@ class SlowLog:
     def flush(self) -> None:
         """Writes the lines of the requests that have ended since the last call."""
         calls, count = self._http2.take_slow()
-        for path, took_us, status, client, request_bytes in calls:
-            self._add(path, took_us, Grpc(status).name, client, {"request-bytes": request_bytes})
+        for path, took_us, status, client in calls:
+            self._add(path, took_us, Grpc(status).name, client, {})
         lines, missed = self._lines, self._requests.missed + count - len(calls)
         self._lines, self._requests.missed, self._requests.room = [], 0, LINES_MAX
         for head, client, details, times in lines:
