@@ -77,29 +77,34 @@ def compare(
     return median(costs[0]), median(costs[1])
 
 
+def report(node: Node, binding: Binding, keys: int, period: tuple[int, int]) -> bool:
+    """Prints the table. Returns whether all ratios are within the bound."""
+    rng, missed = random.Random(1), False
+    print("| reads | at a revision, us | at a time, us | ratio | |\n|---|---|---|---|---|")
+    for name, count, in_flight, clock in (
+        ("latency of one client", 2000, 1, time.perf_counter),
+        (f"the node's CPU time, {IN_FLIGHT} in flight", 40_000, IN_FLIGHT, node.cpu_seconds),
+    ):
+        def moments(count: int = count) -> list[tuple[bytes, int]]:
+            return [(key_of(rng.randrange(keys)), rng.randint(*period)) for _ in range(count)]
+
+        plain, timed = compare(binding, moments, in_flight, clock)
+        verdict = "**missed**" if timed > RATIO_MAX * plain else ""
+        missed |= bool(verdict)
+        print(f"| {name} | {plain:.1f} | {timed:.1f} | {timed / plain:.2f} | {verdict} |")
+    return not missed
+
+
 def main(argv: Sequence[str] | None = None) -> int:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--revisions", type=int, default=10_000_000)
     revisions = parser.parse_args(argv).revisions
-    rng, missed = random.Random(1), False
-    with (TemporaryDirectory() as folder, Node(Path(folder) / "data", QUOTA_FLAG) as node,
-          closing(Binding(node.endpoint)) as binding):
+    with TemporaryDirectory() as folder, Node(Path(folder) / "data", QUOTA_FLAG) as node:
         period = fill(node, revisions)
-        binding.hello()
-        print("| reads | at a revision, us | at a time, us | ratio | |\n|---|---|---|---|---|")
-        for name, count, in_flight, clock in (
-            ("latency of one client", 2000, 1, time.perf_counter),
-            (f"the node's CPU time, {IN_FLIGHT} in flight", 40_000, IN_FLIGHT, node.cpu_seconds),
-        ):
-            def moments(count: int = count) -> list[tuple[bytes, int]]:
-                return [(key_of(rng.randrange(revisions // VERSIONS)), rng.randint(*period))
-                        for _ in range(count)]
-
-            plain, timed = compare(binding, moments, in_flight, clock)
-            verdict = "**missed**" if timed > RATIO_MAX * plain else ""
-            missed |= bool(verdict)
-            print(f"| {name} | {plain:.1f} | {timed:.1f} | {timed / plain:.2f} | {verdict} |")
-    return int(missed)
+        # Connect only now: the node closes a connection that stays without HELLO.
+        with closing(Binding(node.endpoint)) as binding:
+            binding.hello()
+            return int(not report(node, binding, revisions // VERSIONS, period))
 
 
 if __name__ == "__main__":
