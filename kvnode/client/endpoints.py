@@ -62,6 +62,11 @@ def _parse(text: str) -> Endpoint:
     host = host.removeprefix("[").removesuffix("]")
     if not host or not port.isdecimal() or not 0 < int(port) < 65536:
         raise CallerError(f'endpoint "{text}" has no host or port: use {scheme}://HOST:PORT')
+    try:
+        host.encode("idna")     # as each look-up does
+    except UnicodeError:
+        raise CallerError(f'endpoint "{text}" has no valid host name: each part between dots '
+                          "needs 1 to 63 letters, digits or hyphens") from None
     return Endpoint(scheme, host, int(port))
 
 

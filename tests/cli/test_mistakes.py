@@ -36,6 +36,7 @@ from tests.support.paths import ROOT
     ("get a -password=secret", "in -password; did you mean --password?"),
     ("get a --endpoints http://h:1/v3", "leave out any path"),
     ("get a --endpoints h:1;h:2", "with commas"), ("get a --password \udcff", "not valid UTF-8"),
+    ("get a --endpoints etcd-0..svc:2379", "no valid host name"),
     ("snapshot save . --endpoints h:1", "Is a directory")], ids=ascii)
 def test_advice(bare: Run, typed: str, advice: str) -> None:
     done = bare(*typed.split())
