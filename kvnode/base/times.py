@@ -58,7 +58,8 @@ def _parse_time(text: str, expected: str) -> datetime:
     day, clock, zone = match.groups()
     if not zone:
         start = f"{day}T{clock or '00:00'}"
-        raise ValueError(f"must have a time zone, as in {start}Z (UTC) or {start}+01:00")
+        quotes = "" if clock else "; put a time with spaces in quotes"
+        raise ValueError(f"must have a time zone, as in {start}Z (UTC) or {start}+01:00{quotes}")
     try:
         return datetime.fromisoformat(f"{day}T{clock}{zone.replace('UTC', 'Z')}").astimezone(UTC)
     except (ValueError, OverflowError):

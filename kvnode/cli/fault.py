@@ -25,6 +25,8 @@ _HINTS = {
     Code.EMPTY_KEY: 'give a key that is not empty; --prefix "" means all keys',
     Code.COMPACTED: "that revision no longer exists; read without --rev, or at a later revision",
     Code.FUTURE_REV: "`kvnode get KEY -w json` shows the current revision in its header",
+    Code.TIME_TOO_OLD: "`kvnode history` lists what is left, and with --archive what is older",
+    Code.TIME_AMBIGUOUS: "`kvnode history` without --since and --until lists the revisions",
     Code.NO_SPACE: "if `kvnode alarm list` shows NOSPACE, run `kvnode compaction REV` or raise "
                    "--quota-backend-bytes; otherwise a disk is full: see `kvnode endpoint status`",
     Code.REQUEST_TOO_LARGE: "send less at once, or raise the node's --max-request-bytes",

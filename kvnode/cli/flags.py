@@ -14,8 +14,9 @@ from contextlib import suppress
 from types import SimpleNamespace
 from typing import Any, NamedTuple
 
-from kvnode.base.times import parse_when
+from kvnode.base.times import format_time, parse_when
 from kvnode.cli.fault import EXIT_ARGS, Fault
+from kvnode.cli.printing import report
 
 INT64_MIN, INT64_MAX = -(1 << 63), (1 << 63) - 1
 
@@ -91,9 +92,19 @@ def number(
     return Flag(names, help, default, "INT", parse=parse)
 
 
-def when(names: str, help: str) -> Flag:
-    """Returns a flag that accepts a revision or a time. Its value is an int or a datetime."""
-    return Flag(names, help, 0, "WHEN", parse=parse_when)
+def when(names: str, help: str, begins: bool = False) -> Flag:
+    """Returns a flag that accepts a revision or a time. Its value is an int or a datetime.
+
+    A time that was pasted from `history` gets a note, unless the flag `begins` a period.
+    """
+    def parse(text: str) -> object:
+        value = parse_when(text)
+        if not (begins or isinstance(value, int)) and text == format_time(value):
+            report(f"Note: {text} is the start of that second, so it is before the changes that "
+                   "`kvnode history` lists with this time", "to include one, give its revision")
+        return value
+
+    return Flag(names, help, 0, "WHEN", parse=parse)
 
 
 def parse_int64(text: str | bytes, error: Fault, base: int = 10) -> int:

@@ -21,6 +21,7 @@ from typing import TYPE_CHECKING, Any, cast
 from kvnode.base.codes import Code
 from kvnode.base.errors import RequestError
 from kvnode.base.limits import MESSAGE_BYTES_MAX, REQUEST_BYTES_CEILING, REQUEST_BYTES_DEFAULT
+from kvnode.base.times import When, format_iso
 from kvnode.cli.backup_flags import ARCHIVE_FLAGS, open_source
 from kvnode.cli.fault import (
     EXIT_ARGS,
@@ -36,7 +37,6 @@ from kvnode.cli.printing import report, write_line
 from kvnode.cli.session import GLOBAL, client_command, connect, output
 
 if TYPE_CHECKING:
-    from kvnode.base.times import When
     from kvnode.cli.pipeline_output import Display
     from kvnode.client.client import Client
     from kvnode.pipeline import Files, Plan, Result, Usage
@@ -173,7 +173,8 @@ def diff(args: Args) -> int:
     with _session(args) as (client, display):
         archive = open_source(args, display.progress)
         is_past = archive or args.rev
-        if is_past and not args.positional and getattr(args, "from") is None:
+        from_flags = getattr(args, "from"), args.from_prefix, args.from_at or None
+        if is_past and not args.positional and from_flags == (None, None, None):
             plan = plan_since(client, prefix=args.prefix, since=args.rev, exclude=_patterns(args),
                               archive=archive, progress=display.progress)
             display.remarks(plan)
@@ -257,13 +258,15 @@ def rollback(args: Args) -> None:
             client, prefix=args.prefix, to=args.to, exclude=_patterns(args),
             archive=open_source(args, display.progress), progress=display.progress)
         display.remarks(plan)
+        if not isinstance(args.to, int):
+            report(f"Note: {format_iso(args.to)} means revision {plan.source_revision}")
         _apply(args, plan, display)
 
 
 @client_command(
     "[KEY]", *_TARGET_FLAGS, number("limit", "List only the newest revisions", 0, 0),
     Flag("author", "List only the revisions of this user, certificate or address", None, "NAME"),
-    when("since", f"Begin with {_A_WHEN}"),
+    when("since", f"Begin with {_A_WHEN}", begins=True),
     when("until at", "End with this revision or time"),
     *ARCHIVE_FLAGS,
 )
@@ -285,7 +288,9 @@ def history(args: Args) -> None:
             store, prefix=args.prefix, key=os.fsencode(key), exclude=_patterns(args),
             limit=args.limit or None, since=args.since, until=args.until, author=args.author,
             progress=display.progress)
-        display.history(found, filtered=bool(args.since or args.until or args.author is not None))
+        filtered = args.since or args.until or args.author is not None
+        nothing = "matches the filters" if filtered else "was found"
+        display.history(found, f"no revision {nothing}{_scope_hint(key, args.prefix)}")
     if args.since and found.compacted and not 0 < args.limit == len(found.revisions):
         raise Fault("the list is incomplete, because the period begins before the oldest history",
                     hint=f"--since {found.compacted} lists all that is left")
@@ -307,7 +312,8 @@ def blame(args: Args) -> None:
     with _session(args) as (client, display):
         display.blame(pipeline.blame(
             client, prefix=args.prefix, key=os.fsencode(key), exclude=_patterns(args),
-            revision=args.rev, progress=display.progress))
+            revision=args.rev, progress=display.progress
+        ), f"no key matches{_scope_hint(key, args.prefix)}")
 
 
 @client_command(
@@ -433,6 +439,13 @@ def _display(args: Args) -> Iterator[Display]:
         yield display
     finally:
         display.remove_bar()
+
+
+def _scope_hint(key: str, prefix: bytes) -> str:
+    """A key that was given as a folder matches nothing, and so does a folder given as a key."""
+    if key:
+        return "; for a folder, use --prefix"
+    return "" if prefix[-1:] in (b"", b"/") else "; for one key, leave out --prefix"
 
 
 def _patterns(args: Args) -> list[bytes]:

@@ -112,8 +112,8 @@ class Display:
         if undo_command:
             write_line(f"To undo: {undo_command}")
 
-    def history(self, history: History, filtered: bool) -> None:
-        """Prints each revision with its stamp and its first keys."""
+    def history(self, history: History, if_empty: str) -> None:
+        """Prints each revision with its stamp and its first keys, or else the note `if_empty`."""
         self.remove_bar()
         if count := history.unknown:
             report(f"Note: {count:,} left out because the time or the author is unknown")
@@ -133,12 +133,11 @@ class Display:
             self._write_keys(one, _HISTORY_KEYS, "  ", f"; in all {_counts_text(one)}")
         if history.compacted:
             report(f"Note: the history before revision {history.compacted} has been compacted")
-        elif not history.revisions:
-            report("Note: no revision matches the filters" if filtered
-                   else "Note: no revision has changed a key under this prefix")
+        if not history.revisions:
+            report(f"Note: {if_empty}")
 
-    def blame(self, keys: Iterator[KeyValue]) -> None:
-        """Prints each key with the stamp of its last change."""
+    def blame(self, keys: Iterator[KeyValue], if_empty: str) -> None:
+        """Prints each key with the stamp of its last change, or else the note `if_empty`."""
         block = [*islice(keys, _ALIGNED_KEYS)]      # an error comes before any output
         if self._as_json:
             _write_json_rows({}, "keys", (
@@ -147,7 +146,7 @@ class Display:
             return
         if not block:
             self.remove_bar()
-            report("Note: no key matches; for a folder, use --prefix")
+            report(f"Note: {if_empty}")
         while block:
             names = [printable(one.key) for one in block]
             width = min(max(map(len, names)), _ALIGNED_WIDTH_MAX)

@@ -26,7 +26,7 @@ from kvnode.client.watch import AsyncWatch, WatchStream
 
 FLAGS = (
     switch("prefix", "Watch all keys that start with KEY"),
-    when("rev", "Revision or time to start from"),
+    when("rev", "Revision or time to start from", begins=True),
     switch("prev-kv", "Also print the previous key-value pair"),
     switch("progress-notify", "Print the server's progress notifications"),
 )

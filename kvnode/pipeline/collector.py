@@ -48,6 +48,8 @@ class Contents:
     warnings: list[str] = field(default_factory=list)
     leased: int = 0
     """The number of keys that were left out because they have a lease."""
+    revision: int = 0
+    """The revision that was read, if the source is a store."""
     paths: list[str] = field(default_factory=list)
     """The files and folders that were named, with links resolved."""
     piped: bool = False

@@ -77,7 +77,7 @@ def export(
         raise PipelineError("--format files needs a new or empty folder as its --output")
     prefix = as_folder(prefix)
     collector = Collector(prefix, progress)
-    revision = read_store(Store(client, revision=revision), Exclusions(prefix, exclude), collector)
+    read_store(Store(client, revision=revision), Exclusions(prefix, exclude), collector)
     contents = collector.finish()
     if format in ("yaml", "json", "files"):
         _check_tree(contents.records, prefix, _file_fault if format == "files" else _text_fault)
@@ -95,7 +95,7 @@ def export(
                 file.write(encode_properties(records, prefix))
             else:
                 file.write(encode_document(records, prefix, format, lists))
-    return Exported(revision, contents.records.item_count, contents.leased)
+    return Exported(contents.revision, contents.records.item_count, contents.leased)
 
 
 def private_file(path: PathName) -> AbstractContextManager[BinaryIO]:

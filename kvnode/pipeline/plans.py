@@ -96,8 +96,12 @@ def plan_rollback(
     if not as_folder(prefix) or (isinstance(to, int) and to < 1):
         raise PipelineError("a rollback needs a --prefix, and a revision or a time for --to; "
                             "`kvnode history` lists the revisions")
-    return plan(client, Store(archive or client, revision=to), prefix=prefix, prune=True,
+    made = plan(client, Store(archive or client, revision=to), prefix=prefix, prune=True,
                 exclude=exclude, progress=progress)
+    if not (made.summary.total or made.unchanged or made.leased):
+        made.warnings.append(f"there is no key under {printable(made.prefix)} to roll back; "
+                             "a rollback works on a folder, and not on one key")
+    return made
 
 
 def plan_since(
@@ -141,6 +145,7 @@ class Plan:
 
     prefix: the target's prefix.
     revision: the revision that was compared.
+    source_revision: the revision that was read, if the source is a store. Otherwise 0.
     summary: how many keys would be added, changed and deleted.
     unchanged: how many keys of the source would not be written.
     leased: how many keys were left out of the source because they have a lease.
@@ -161,6 +166,7 @@ class Plan:
         self._comparison = self._compare(revision)
         self.prefix = target.prefix
         self.revision = self._comparison.revision
+        self.source_revision = contents.revision
         self.summary = self._comparison.summary
         self.unchanged = self._comparison.unchanged
         self.result: Result | None = None

@@ -94,8 +94,8 @@ def _read(source: Source, exclusions: Exclusions, out: Collector) -> None:
         _read_items(source.items() if isinstance(source, Mapping) else source, out)
 
 
-def read_store(store: Store, exclusions: Exclusions, out: Collector) -> int:
-    """Passes the keys of a store to `out`, and returns the revision that it read."""
+def read_store(store: Store, exclusions: Exclusions, out: Collector) -> None:
+    """Passes the keys of a store to `out`."""
     prefix = out.prefix if store.prefix is None else as_folder(store.prefix)
     reader = open_reader(store.client, prefix, store.revision)
     out.begin("<store>")
@@ -107,7 +107,7 @@ def read_store(store: Store, exclusions: Exclusions, out: Collector) -> int:
                 out.contents.leased += 1
             elif not (key := out.prefix + name) or key not in exclusions:
                 out.add_key(key, stored.value)
-    return reader.revision
+    out.contents.revision = reader.revision
 
 
 def _read_items(items: Iterable[Any], out: Collector) -> None:

@@ -166,6 +166,8 @@ def test_commands_take_a_time(store: StoreUnderTest) -> None:
     assert json.loads(store.run(f"blame --prefix /t --at {second} -w json")) == {"keys": [{
         "key": "/t/a", "revision": last - 1, "time": second, "author": "127.0.0.1",
         "author_kind": "address", "message": None}]}
+    for flag in ("--from-at", "--from-prefix"):
+        assert "needs --from" in store.run(f"diff --prefix /t --at {first} {flag} {second}", 2)
     assert "swap" in store.run(f"history --since {third} --until {first}", 1)
 
     store.client.compact(last - 1)
@@ -178,6 +180,40 @@ def test_commands_take_a_time(store: StoreUnderTest) -> None:
     assert "incomplete" in printed and "+ /t/b" in printed
     for complete in (f"--since {third}", f"--since {first} --limit 1"):
         assert len(listed(store, f"--prefix /t {complete}")) == 1
+
+
+@on_one_store
+def test_a_rollback_to_a_time_names_its_revision(store: StoreUnderTest) -> None:
+    good = format_iso(write(store.client, "/r/a", "good"))
+    note = f"Note: {good} means revision {store.revision}\n"
+    write(store.client, "/r/a", "bad")
+    for flags in ("--dry-run", "-w json"):
+        assert store.run(f"rollback --prefix /r --to {good} {flags}").startswith(note)
+    assert "Note" not in store.run(f"rollback --prefix /r --to {store.revision}")
+
+
+@on_one_store
+def test_a_time_pasted_from_history_is_explained(store: StoreUnderTest) -> None:
+    first = write(store.client, "/p/a", "1")
+    pasted, note = format_time(first + timedelta(seconds=1)), "is the start of that second"
+    for command in ("get /p/a --at", "export --at", "blame --at", "history --until",
+                    "rollback --prefix /p --to"):
+        assert note in store.run(f"{command} '{pasted}'")
+        assert note not in store.run(f"{command} {format_iso(first)}")
+    assert note not in store.run(f"history --since '{pasted}'")
+    assert "in quotes" in store.refused(f"rollback --prefix /p --to {pasted}")
+
+
+@on_one_store
+def test_a_key_is_not_taken_for_an_unchanged_folder(store: StoreUnderTest) -> None:
+    before = store.client.put("/f/a", "1").revision
+    store.client.put("/f/a", "2")
+    store.client.compact(before)
+    for command in ("history", "blame"):
+        assert "for a folder, use --prefix" in store.run(f"{command} /f/")
+        assert "for one key, leave out --prefix" in store.run(f"{command} --prefix /f/a")
+    assert "no key under /f/a/" in store.run(f"rollback --prefix /f/a --to {before}")
+    assert "no key under" not in store.run(f"rollback --prefix /f --to {store.revision}")
 
 
 @on_one_store
