@@ -45,6 +45,8 @@ SAVE_PAUSE_SECONDS = 1.0
 """The pause after writing the cache."""
 REFRESH_SECONDS = 600.0
 """A cache is written this often without a change, to record that it is still current."""
+MISSED_KEYS_MAX = 10_000
+"""A slow reader of changes learns of this many keys that came and went since its last read."""
 
 T = TypeVar("T")
 
@@ -363,12 +365,14 @@ class AsyncChanges(AsyncIterator[Event]):
     """An asynchronous iterator over the changes of a mirror.
 
     It keeps only the newest change of each key, with `prev_kv` set to the state that the reader saw
-    last. So a slow reader costs at most one event per key.
+    last. Of the keys that were created and deleted since then, it keeps the newest 10,000. So a
+    slow reader costs at most one event for each other key that the mirror had or has.
     """
 
     def __init__(self, timeout: float | None) -> None:
         self._timeout = timeout
         self._waiting: OrderedDict[bytes, Event] = OrderedDict()
+        self._missed: OrderedDict[bytes, None] = OrderedDict()  # waiting keys that came and went
         self._changed = asyncio.Event()
         self._ended = False
 
@@ -378,14 +382,22 @@ class AsyncChanges(AsyncIterator[Event]):
                 await wait_next(self._changed)
         if not self._waiting:
             raise StopAsyncIteration
-        return self._waiting.popitem(last=False)[1]
+        key, event = self._waiting.popitem(last=False)
+        self._missed.pop(key, None)
+        return event
 
     def _add(self, events: list[Event]) -> None:
         """Queues events that the mirror has just applied."""
         for event in events:
-            before = self._waiting.pop(event.kv.key, None)
+            key = event.kv.key
+            before = self._waiting.pop(key, None)
             known = event.prev_kv if before is None else before.prev_kv
-            self._waiting[event.kv.key] = Event(type=event.type, kv=event.kv, prev_kv=known)
+            self._waiting[key] = Event(type=event.type, kv=event.kv, prev_kv=known)
+            self._missed.pop(key, None)
+            if event.type == "DELETE" and known is None:
+                self._missed[key] = None    # the reader may have seen it in the mirror itself
+                if len(self._missed) > MISSED_KEYS_MAX:
+                    del self._waiting[self._missed.popitem(last=False)[0]]
         self._changed.set()
 
     def _end(self) -> None:

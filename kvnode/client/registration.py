@@ -6,8 +6,8 @@ CoreDNS. Both have the same JSON value, because each reader ignores the other's 
 Invariants:
   1. An entry is removed only by ending its lease. A successor has moved the keys to its own lease,
      so they stay.
-  2. Only the first write replaces existing keys. Later ones create missing keys. So an old instance
-     never takes the entry back from its successor.
+  2. Only the first write replaces the keys of another lease. So an old instance never takes the
+     entry back from its successor.
 """
 
 from __future__ import annotations
@@ -21,12 +21,15 @@ from typing import Any, Self
 from kvnode.base.codes import Code, Kind
 from kvnode.base.errors import CallerError, RequestError
 from kvnode.client.arguments import public
-from kvnode.client.conditions import get, put, version
+from kvnode.client.conditions import get, mod_revision, put
 from kvnode.client.health import HealthCheck
 from kvnode.client.lease import AsyncLease
 from kvnode.client.link import Link
 from kvnode.client.messages import txn_request
 from kvnode.client.resource import AsyncResource
+
+OUTAGE_WAIT_SECONDS = 0.5
+"""How long closing waits for a store that has not responded for a whole TTL."""
 
 _ADDRESS = re.compile(r"(?:\[([0-9a-fA-F:.]+)\]|([\w.-]+)):(\d{1,5})", re.ASCII)
 _DNS_NAME = re.compile(r"(?:[\w-]{1,63}\.)*[\w-]{1,63}\.?", re.ASCII)
@@ -74,7 +77,7 @@ class AsyncRegistration(AsyncResource):
         self._check = check
         self._ttl, self._interval, self._timeout = ttl, interval, timeout
         self._lease: AsyncLease | None = None
-        self._has_written = False
+        self._written_with = 0      # the ID of the lease in the last write
         self._problem: str | None = None    # why it is not registered; "" if it is
         self._task: asyncio.Task[None] | None = None
         self._revoking: asyncio.Task[None] | None = None
@@ -103,7 +106,8 @@ class AsyncRegistration(AsyncResource):
         if self._task is not None and not self._link.inherited:
             self._task.cancel()
             await asyncio.wait([self._task])
-            await self._withdraw()
+            is_outage = self._lease is not None and not self._lease.alive
+            await self._withdraw(OUTAGE_WAIT_SECONDS if is_outage else None)
 
     async def _keep_current(self) -> None:
         while True:
@@ -135,25 +139,32 @@ class AsyncRegistration(AsyncResource):
         if self._lease is None or self._lease.lost:
             await self._withdraw()
             self._lease = await AsyncLease(self._link, self._ttl, 0, None, self._timeout)
-        due, absent, taken = list(self._entry), [], False
-        if self._has_written:
-            found = [one.kvs for one in (await self._txn([], [get(key) for key in due])).responses]
-            taken = any(kvs and kvs[0].lease != self._lease.id for kvs in found)
-            due = [key for key, kvs in zip(due, found, strict=True) if not kvs]
-            absent = [version(key) == 0 for key in due]
+        due, unchanged, taken = list(self._entry), [], False
+        if self._written_with:
+            read, due = await self._txn([], [get(key) for key in due]), []
+            for key, found in zip(self._entry, read.responses, strict=True):
+                holder, revision = next(((kv.lease, kv.mod_revision) for kv in found.kvs), (0, 0))
+                if holder == self._lease.id:
+                    continue
+                # Our last lease may have outlived an outage. A key without one would stay for ever.
+                if holder in (0, self._written_with):
+                    due.append(key)
+                    unchanged.append(mod_revision(key) == revision)
+                else:
+                    taken = True
         if due:
             puts = [put(key, self._entry[key], lease=self._lease) for key in due]
-            taken |= not (await self._txn(absent, puts)).succeeded
-            self._has_written = True
+            taken |= not (await self._txn(unchanged, puts)).succeeded
+            self._written_with = self._lease.id
         return "another instance has replaced the entry" if taken else ""
 
     async def _txn(self, conditions: list[Any], operations: list[Any]) -> Any:
         body = txn_request(conditions, operations)
         return await self._link.request(Kind.TXN, body, self._timeout)
 
-    async def _withdraw(self) -> None:
+    async def _withdraw(self, seconds: float | None = None) -> None:
         """Ends the lease. If the caller is cancelled, the next call waits for the same request."""
         if self._lease is not None:
             self._revoking, self._lease = self._link.spawn(self._lease.close()), None
         if self._revoking is not None:
-            await asyncio.wait([self._revoking])
+            await asyncio.wait([self._revoking], timeout=seconds)

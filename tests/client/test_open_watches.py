@@ -109,3 +109,23 @@ def test_streams_log_in_when_authentication_is_turned_on(
                 run(partial(use_after_enabling, use), style, url, **login)
     finally:
         client.user_delete("root")
+
+
+def test_a_stalled_reader_of_a_mirror_forgets_keys_that_came_and_went(
+    client: Client, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("kvnode.client.mirror.MISSED_KEYS_MAX", 2)
+    client.delete("job/", prefix=True)
+    client.put("job/old")
+    with client.mirror("job/") as mirror:
+        changes = mirror.changes()
+        client.delete("job/old")
+        for name in "abacde":
+            client.put(f"job/{name}")
+            client.delete(f"job/{name}")
+            if name == "c":
+                client.put("job/a")
+        last = client.put("job/new").revision
+        wait_until(lambda: mirror.revision == last)
+    assert [(event.type, event.kv.key[4:]) for event in changes] == [
+        ("DELETE", b"old"), ("PUT", b"a"), ("DELETE", b"d"), ("DELETE", b"e"), ("PUT", b"new")]

@@ -9,11 +9,13 @@ import threading
 from functools import partial
 from http.server import HTTPServer, SimpleHTTPRequestHandler
 from pathlib import Path
+from unittest.mock import AsyncMock
 
 import pytest
 
 from kvnode import Client
 from kvnode.client.health import HealthCheck
+from kvnode.client.lease import AsyncLease
 from tests.pipeline.store import StoreUnderTest
 from tests.support.commands import in_background
 from tests.support.linear import wait_until
@@ -58,6 +60,29 @@ def test_the_entry_returns_but_a_lock_does_not(store: StoreUnderTest) -> None:
             wait_until("it is back", lambda: lease_of(store))
         assert list(store.contents()) == [KEY]
     lock.close()
+
+
+def test_a_key_without_a_lease_is_no_successor(store: StoreUnderTest) -> None:
+    with store.client.register("web", ADDRESS, interval=0.02, ttl=600):
+        store.client.put(KEY, store.contents()[KEY])    # as an import of an export does
+        wait_until("it has a lease again", lambda: lease_of(store))
+    assert not store.raw()
+
+
+def test_its_own_earlier_lease_is_no_successor(
+    store: StoreUnderTest, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    healthy = [True]
+    with store.client.register(
+        "web", ADDRESS, check=lambda: healthy[0], interval=0.02, ttl=600
+    ) as entry:
+        first = lease_of(store)
+        monkeypatch.setattr(AsyncLease, "_revoke", AsyncMock())     # as in an outage
+        healthy[0] = False
+        wait_until("the check has failed", lambda: not entry.registered)
+        healthy[0] = True
+        wait_until("it is back", lambda: entry.registered)
+        assert lease_of(store) not in (0, first)
 
 
 def test_an_old_instance_leaves_its_successor_alone(store: StoreUnderTest) -> None:
@@ -127,6 +152,16 @@ def test_the_entry_returns_after_an_outage(store: StoreUnderTest, target: Target
                 wait_until("it is registered", lambda: entry.registered and lease_of(store))
             wait_until("the lease has expired", lambda: not lease_of(store))
             wait_until("it knows", lambda: not entry.registered)
+
+
+@pytest.mark.slow(seconds=10)
+def test_closing_does_not_wait_out_a_long_outage(store: StoreUnderTest, target: Target) -> None:
+    (port,) = free_ports(1)
+    with Client(f"{target.scheme}://127.0.0.1:{port}", timeout=3600) as client:
+        with SlowLink(target.port, port=port):
+            entry = client.register("web", ADDRESS, ttl=2, interval=3600)
+        wait_until("it knows", lambda: not entry.registered)
+        entry.close()
 
 
 @pytest.mark.slow(seconds=10)
