@@ -20,7 +20,7 @@ from kvnode.cli.printing import report
 from kvnode.cli.session import client_command, connect_with, parse_seconds
 from kvnode.client.async_client import AsyncClient
 from kvnode.follow.feed import Feed
-from kvnode.follow.variables import as_variables
+from kvnode.follow.variables import as_variables, check_size
 
 EXIT_CANNOT_RUN, EXIT_NOT_FOUND = 126, 127      # as in a shell
 
@@ -108,17 +108,28 @@ def exec_command(args: Args) -> None:
     """
     if not args.positional:
         raise Fault("exec takes the command to run, after --", EXIT_ARGS)
-    prefix, variables = _prefix(args), {}
+    prefix, variables = _prefix(args), _inherited_variables()
 
     async def read(client: AsyncClient) -> None:
         async with client, Feed(client, prefix, args.cache, args.allow_empty) as feed:
             contents = feed.take()
             pairs = sorted((kv.key, kv.value) for kv in contents.kvs)
             variables.update(as_variables(prefix, pairs, args.allow.split(",")))
+            check_size(args.positional, variables)
             await feed.accept(contents)
 
     asyncio.run(read(connect_with(AsyncClient, args)))
     _become(args.positional, variables)
+
+
+def _inherited_variables() -> dict[bytes, bytes]:
+    """In the C locale, Python sets LC_CTYPE as it starts. Linux still has the original."""
+    variables = dict(os.environb)
+    with suppress(OSError):
+        original = Path("/proc/self/environ").read_bytes().split(b"\0")
+        variables.pop(b"LC_CTYPE", None)
+        variables.update(one.partition(b"=")[::2] for one in original if one[:9] == b"LC_CTYPE=")
+    return variables
 
 
 def _become(command: list[str], variables: dict[bytes, bytes]) -> NoReturn:
@@ -126,15 +137,10 @@ def _become(command: list[str], variables: dict[bytes, bytes]) -> NoReturn:
     for ignored in (signal.SIGPIPE, signal.SIGXFSZ):    # by Python; the program would inherit that
         signal.signal(ignored, signal.SIG_DFL)
     try:
-        os.execvpe(command[0] or " ", command, {**os.environb, **variables})
+        os.execvpe(command[0] or " ", command, variables)
     except OSError as error:
-        hint = ""
-        if error.errno == errno.E2BIG and variables:
-            name = max(variables, key=lambda name: len(variables[name]))
-            hint = (f"the largest variable is {name.decode()}, with {len(variables[name]):,} "
-                    "bytes; `kvnode render` can write it to a file")
         status = EXIT_NOT_FOUND if error.errno == errno.ENOENT else EXIT_CANNOT_RUN
-        raise Fault(f"cannot run {command[0]}: {error.strerror}", status, hint) from None
+        raise Fault(f"cannot run {command[0]}: {error.strerror}", status) from None
 
 
 @client_command(

@@ -2,13 +2,13 @@
 
     line 1    "kvnode cache 1", where 1 is the format
     line 2    the CRC-32 of everything after this line, in hexadecimal
-    line 3    JSON: prefix, hosts, revision, and time in seconds since 1970
+    line 3    JSON: prefix, endpoints, revision, and time in seconds since 1970
     the rest  for each key a _RECORD, then the key, then the value
 
 Invariants:
   1. A file is used only if it is intact, is for the same prefix, and nobody else can have written
-     it. A store that is down can't name its cluster, so the file must also share a host with the
-     endpoints. Ports don't count, because a member has one for each protocol.
+     it. A store that is down can't name its cluster, so the file must also share an endpoint with
+     the client. Ports count, because tunnels to different clusters all start on localhost.
   2. A failure to write is logged and never raised, because the mirror itself is still right.
 """
 
@@ -47,12 +47,12 @@ class MirrorCache:
     def __init__(self, path: str, prefix: bytes, endpoints: Iterable[Endpoint]) -> None:
         self.path = os.path.abspath(path)
         self._prefix = prefix.decode(errors="surrogateescape")
-        self._hosts = sorted({endpoint.host for endpoint in endpoints})
+        self._endpoints = sorted({endpoint.authority for endpoint in endpoints})
         self._failure = ""
 
     def save(self, contents: Contents) -> None:
         """Replaces the file, with mode 0600. Blocking: until it is on the disk."""
-        head = {"prefix": self._prefix, "hosts": self._hosts, "revision": contents.revision,
+        head = {"prefix": self._prefix, "endpoints": self._endpoints, "revision": contents.revision,
                 "time": contents.time}
         body = b"".join([json.dumps(head).encode(), b"\n", *(
             _RECORD.pack(len(kv.key), len(kv.value), kv.create_revision, kv.mod_revision,
@@ -74,8 +74,8 @@ class MirrorCache:
         head = json.loads(line)
         if head["prefix"] != self._prefix:
             raise self._unusable(f"it holds the prefix {head['prefix']!r}")
-        if not set(head["hosts"]) & set(self._hosts):
-            raise self._unusable(f"it is from another cluster, on {', '.join(head['hosts'])}")
+        if not set(head["endpoints"]) & set(self._endpoints):
+            raise self._unusable(f"it may be from another cluster: {', '.join(head['endpoints'])}")
         kvs, at = [], 0
         while at < len(records):
             key_size, size, created, modified, version, lease = _RECORD.unpack_from(records, at)

@@ -5,14 +5,17 @@ Below the prefix /shop/, the key /shop/db/max-size becomes DB_MAX_SIZE.
 
 from __future__ import annotations
 
+import os
 import re
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 from fnmatch import translate
 
 from kvnode.base.errors import CallerError
 
 PROTECTED = """
-    PATH CDPATH HOME SHELL IFS ENV BASH_* BASHOPTS SHELLOPTS PS[0-4] PROMPT_COMMAND ZDOTDIR TMPDIR
+    PATH CDPATH HOME SHELL IFS ENV BASH* SHELLOPTS PS[0-4] PROMPT_COMMAND ZDOTDIR TMPDIR FPATH
+    RANDOM SRANDOM SECONDS OPTIND HISTCMD MAILCHECK MAILPATH
+    TERMINFO* TERMCAP TZDIR RESOLV_HOST_CONF KRB5* KUBECONFIG CATALINA_OPTS GUNICORN_CMD_ARGS
     EDITOR VISUAL PAGER BROWSER LESSOPEN LESSCLOSE XDG_* GIT_SSH* GIT_CONFIG* GIT_EXEC_PATH
     GIT_ASKPASS GIT_EXTERNAL_DIFF GIT_PROXY_COMMAND GIT_EDITOR GIT_PAGER SSH_ASKPASS
     LD_* DYLD_* GLIBC_TUNABLES MALLOC_* GCONV_PATH LOCPATH NLSPATH HOSTALIASES LOCALDOMAIN
@@ -23,7 +26,12 @@ PROTECTED = """
     PHPRC PHP_INI_SCAN_DIR DOTNET_STARTUP_HOOKS CORECLR_* ERL_*FLAGS ERL_LIBS KVNODE_* ETCDCTL_*
 """.split()  # noqa: SIM905
 """These choose the code that a program runs, or whom it trusts. Whoever may write a key must not
-get the rights of the program that reads it."""
+get the rights of the program that reads it. Bash evaluates what is assigned to RANDOM and the other
+numbers in the second line, so even a quoted value can run a command."""
+VARIABLE_BYTES_MAX = 128 << 10
+"""Linux starts no program with a longer NAME=VALUE, including its final NUL."""
+_SPARE_BYTES = 4096
+"""Room for the program's path, and for the interpreter of a script."""
 _FAULTS_MAX = 20
 
 
@@ -58,6 +66,18 @@ def as_variables(
         faults[_FAULTS_MAX:] = ["... and more"] if faults[_FAULTS_MAX:] else []
         raise CallerError("\n".join(["these keys can't be variables:", *faults]))
     return variables
+
+
+def check_size(command: list[str], variables: Mapping[bytes, bytes]) -> None:
+    """Errors: CallerError if the system would refuse to start `command` with these variables."""
+    sizes = {name: len(name) + len(value) + 2 for name, value in variables.items()}
+    strings = [*sizes.values(), *(len(os.fsencode(word)) + 1 for word in command)]
+    total = sum(strings) + 8 * len(strings) + _SPARE_BYTES      # each has a pointer
+    largest = max(sizes, key=sizes.__getitem__, default=b"")
+    if sizes.get(largest, 0) > VARIABLE_BYTES_MAX or total > os.sysconf("SC_ARG_MAX"):
+        raise CallerError(
+            f"the variables are too large for a program; the largest is {_show(largest)}, with "
+            f"{len(variables.get(largest, b'')):,} bytes. `kvnode render` can write it to a file")
 
 
 def _any_of(patterns: Iterable[str]) -> re.Pattern[str]:

@@ -29,9 +29,9 @@ def store(
     target: Target, tmp_path: Path, monkeypatch: pytest.MonkeyPatch,
     capfd: pytest.CaptureFixture[str],
 ) -> Iterator[StoreUnderTest]:
-    """Commands use it by default. The current folder is empty."""
+    """Commands use it by default, and also know a member that is down. The folder is empty."""
     monkeypatch.chdir(tmp_path)
-    monkeypatch.setenv("KVNODE_ENDPOINTS", target.url)
+    monkeypatch.setenv("KVNODE_ENDPOINTS", f"{target.url},{target.scheme}://127.0.0.1:1")
     monkeypatch.setenv("KVNODE_COMMAND_TIMEOUT", "60s")
     with Client(target.url, timeout=60) as client:
         client.delete("", prefix=True)

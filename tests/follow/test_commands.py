@@ -9,18 +9,20 @@ import signal
 import subprocess
 import time
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from pathlib import Path
 from unittest.mock import Mock
 
 import pytest
 
-from kvnode import AsyncClient, Client, RequestError, UnavailableError, put
+from kvnode import AsyncClient, CallerError, Client, RequestError, UnavailableError, put
 from kvnode.client import mirror
+from kvnode.client.endpoints import parse_endpoints
 from kvnode.client.mirror_cache import MirrorCache
 from kvnode.follow import rendering
 from kvnode.follow.feed import Feed
 from kvnode.follow.template import Template
+from kvnode.follow.variables import VARIABLE_BYTES_MAX, as_variables
 from tests.pipeline.store import StoreUnderTest
 from tests.support.commands import KVNODE, in_background
 from tests.support.linear import wait_until
@@ -203,9 +205,9 @@ def test_settling_waits_for_a_pause_but_not_forever(store: StoreUnderTest) -> No
 def test_watching_starts_stale_survives_compaction_and_ends_at_sigterm(
     store: StoreUnderTest, target: Target
 ) -> None:
-    store.run(f"{RENDER} --cache cache")
-    OUT.unlink()
     (port,) = free_ports(1)
+    store.run(f"{RENDER} --cache cache --endpoints {store.url},{target.scheme}://127.0.0.1:{port}")
+    OUT.unlink()
     check = "if grep -q hang {file}; then echo $$ > pid; sleep 600; fi"
     with in_background(f"{target.scheme}://127.0.0.1:{port}", f"{RENDER} --watch --cache cache "
                        f"--command-timeout 2s --check '{check}'") as render:
@@ -230,10 +232,12 @@ def test_watching_starts_stale_survives_compaction_and_ends_at_sigterm(
 
 def test_exec_becomes_the_program(store: StoreUnderTest) -> None:
     store.put({"/app/db/max-size": b"two\nlines \xff", "/app/": "", "/app/tmpdir": "/x"})
-    script = 'echo $$ $A "$DB_MAX_SIZE" $TMPDIR $KEPT; kill -PIPE $$'
+    script = 'echo $$ $A "$DB_MAX_SIZE" $TMPDIR $KEPT $LC_CTYPE; kill -PIPE $$'
+    inherited = {name: value for name, value in os.environ.items() if not name.startswith("LC_")}
     with subprocess.Popen(
         [*KVNODE, "exec", "--prefix", "/app", "--allow", "TMP*", "--cache", "cache", "--", "sh",
-         "-c", script], stdout=subprocess.PIPE, env=os.environ | {"A": "old", "KEPT": "kept"},
+         "-c", script], stdout=subprocess.PIPE,
+        env=inherited | {"A": "old", "KEPT": "kept", "LANG": "C"},
     ) as process:
         assert process.communicate()[0] == b"%d 1 two\nlines \xff /x kept\n" % process.pid
     assert process.returncode == -signal.SIGPIPE
@@ -251,8 +255,29 @@ def test_exec_starts_from_the_cache_and_explains_a_failed_start(store: StoreUnde
     assert "cannot run no-such" in run("-- no-such", 127)
     said = run(f"{DOWN} -- printenv A", 0)
     assert "are stale" in said and said.endswith("\n1\n")
-    store.put({"/app/large": "x" * 1_000_000})
-    assert "LARGE, with 1,000,000 bytes" in run("-- true", 126)
+    store.put({"/app/large": "x" * (VARIABLE_BYTES_MAX - len("LARGE=\0"))})
+    run("-- true", 0)
+
+
+@pytest.mark.parametrize(("count", "size"), [(1, VARIABLE_BYTES_MAX - 3), (3, 100_000)])
+def test_variables_that_are_too_large_stay_out_of_the_cache(
+    store: StoreUnderTest, count: int, size: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("kvnode.cli.follow._become", lambda *_: pytest.fail("it has started"))
+    monkeypatch.setattr(os, "sysconf", lambda _: 256 << 10)
+    store.put({f"/app/x{number}": "x" * size for number in range(count)})
+    assert f"'X0', with {size:,} bytes" in store.run("exec --prefix /app --cache cache -- true", 1)
+    assert os.listdir() == ["in.j2"]
+
+
+def test_no_variable_of_bash_runs_a_value(store: StoreUnderTest) -> None:
+    names = subprocess.check_output(["bash", "-c", "compgen -v"], env={}).split()
+    for name in names:
+        with suppress(CallerError), open("a.env", "ab") as file:
+            as_variables(b"", [(name, b"")])
+            file.write(b"%s='a[$(: > ran)]'\n" % name)
+    subprocess.run(["bash", "-c", 'while read -r line; do (eval "$line"); done < a.env'])
+    assert b"RANDOM" in names and not Path("ran").exists()
 
 
 @pytest.mark.parametrize(("keys", "cause"), [
@@ -332,7 +357,8 @@ def edit(change: Callable[[bytes], bytes]) -> Callable[[Path], object]:
     (edit(lambda data: data.replace(b"cache 1", b"cache 2")), "", "has format 2"),
     (lambda path: path.chmod(0o666), "", "another user may have written it"),
     (Path.exists, "--prefix /app2", "it holds the prefix '/app/'"),
-    (Path.exists, "--endpoints 127.0.0.2:1", "another cluster, on 127.0.0.1"),
+    (Path.exists, "--endpoints 127.0.0.2:1", "another cluster: 127.0.0.1"),
+    (Path.exists, "--endpoints 127.0.0.1:2", "another cluster: 127.0.0.1"),
 ])
 def test_a_cache_that_must_not_be_used(
     store: StoreUnderTest, spoil: Callable[[Path], object], flags: str, cause: str,
@@ -365,18 +391,19 @@ def test_a_mirror_starts_stale_and_catches_up(
     store: StoreUnderTest, target: Target, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def cached() -> dict[bytes, bytes]:
-        kvs = MirrorCache("cache", b"/app/", store.client.endpoints).load().kvs
+        kvs = MirrorCache("cache", b"/app/", parse_endpoints(url)).load().kvs
         return {kv.key: kv.value for kv in kvs}
 
     monkeypatch.setattr(mirror, "SAVE_PAUSE_SECONDS", 600)
-    with store.client.mirror("/app/", cache=Path("cache")) as live:
+    (port,) = free_ports(1)
+    url = f"{target.scheme}://127.0.0.1:{port}"
+    with Client([store.url, url], 60) as first, first.mirror("/app/", cache=Path("cache")) as live:
         assert (live.stale, live.age, cached()) == (False, 0, {b"/app/a": b"1"})
         store.put({"/app/b": b"\xff\n", "/app/empty": ""})
         wait_until("the mirror is current", lambda: len(live) == 3)
     store.client.delete("/app/b")
-    (port,) = free_ports(1)
     monkeypatch.setattr(mirror, "SAVE_PAUSE_SECONDS", 0)
-    with Client(f"{target.scheme}://127.0.0.1:{port}", timeout=0.02) as client:
+    with Client(url, timeout=0.02) as client:
         with pytest.raises(UnavailableError):
             client.mirror("/app/")
         config = client.mirror("/app/", cache="cache")
