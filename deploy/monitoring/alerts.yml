@@ -1,10 +1,11 @@
 # Prometheus alert rules for kvnode. The name of the scrape job must contain "kvnode".
 # Each expression ends in a comparison with a number, which is the threshold to adjust.
+# The rules on `up` leave out the archiver, which is no member, whatever job scrapes it.
 groups:
   - name: kvnode
     rules:
       - alert: KvnodeMemberDown
-        expr: up{job=~".*kvnode.*"} == 0
+        expr: (up{job=~".*kvnode.*"} unless last_over_time(kvnode_archive_lag_seconds[7d])) == 0
         for: 1m
         labels: {severity: warning}
         annotations:
@@ -28,7 +29,9 @@ groups:
           runbook_url: docs/operations.md#the-quorum-is-lost
 
       - alert: KvnodeClusterDown
-        expr: max without (instance, pod) (up{job=~".*kvnode.*"}) == 0
+        expr: |-
+          max without (instance, pod) (
+            up{job=~".*kvnode.*"} unless last_over_time(kvnode_archive_lag_seconds[7d])) == 0
         for: 1m
         labels: {severity: critical}
         annotations:
@@ -218,7 +221,8 @@ groups:
       - alert: KvnodeNoBackup
         expr: |-
           (count without (instance, pod) (kvnode_backup_age_seconds{job=~".*kvnode.*"})
-            or 0 * count without (instance, pod) (up{job=~".*kvnode.*"})) == 0
+            or 0 * count without (instance, pod) (
+              up{job=~".*kvnode.*"} unless last_over_time(kvnode_archive_lag_seconds[7d]))) == 0
         for: 26h
         labels: {severity: warning}
         annotations:

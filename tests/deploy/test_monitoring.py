@@ -142,18 +142,28 @@ def test_each_alert_links_to_its_section() -> None:
 def test_when_an_alert_fires(
     tmp_path: Path, alert: str, series: dict[str, str], quiet_at: list[str], fires_at: str
 ) -> None:
-    """promtool evaluates the rules on one sample a minute."""
-    query = f'count(ALERTS{{alertname="{alert}", alertstate="firing"}})'
-    firing = [{"labels": "{}", "value": 1}]
-    (tmp_path / "test.yml").write_text(yaml.safe_dump({"rule_files": [str(ALERTS)], "tests": [{
+    check_firing(tmp_path, alert, {"up": "1x1800"} | series,
+                 dict.fromkeys(quiet_at, 0) | {fires_at: 1})
+
+
+def test_the_archiver_does_not_count_as_a_member(tmp_path: Path) -> None:
+    """Its job is often named after the chart's Service, and so contains "kvnode"."""
+    series = {"up": "1x1700 0x100", "kvnode_archive_lag_seconds": "2x1700"}
+    check_firing(tmp_path, "Kvnode.*", series, {"27h": 0, "29h": 1})    # only KvnodeArchiverDown
+
+
+def check_firing(folder: Path, alert: str, series: dict[str, str], counts: dict[str, int]) -> None:
+    """promtool evaluates the rules on one sample a minute. `counts` has the alerts by time."""
+    query = f'count(ALERTS{{alertname=~"{alert}", alertstate="firing"}}) or vector(0)'
+    (folder / "test.yml").write_text(yaml.safe_dump({"rule_files": [str(ALERTS)], "tests": [{
         "interval": "1m",
         "input_series": [{"series": f'{name}{{job="{JOB}", instance="a"}}', "values": values}
-                         for name, values in (series | {"up": "1x1800"}).items()],
+                         for name, values in series.items()],
         "promql_expr_test": [
-            {"expr": query, "eval_time": at, "exp_samples": firing if at == fires_at else []}
-            for at in (*quiet_at, fires_at)],
+            {"expr": query, "eval_time": at, "exp_samples": [{"labels": "{}", "value": count}]}
+            for at, count in counts.items()],
     }]}))
-    subprocess.run([program("promtool"), "test", "rules", tmp_path / "test.yml"], check=True,
+    subprocess.run([program("promtool"), "test", "rules", folder / "test.yml"], check=True,
                    timeout=WAIT_SECONDS_MAX)
 
 

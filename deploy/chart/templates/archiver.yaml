@@ -24,7 +24,7 @@ spec:
       priorityClassName: {{ quote . }}
       {{- end }}
 ---
-# For Prometheus. Its job's name must not contain "kvnode", or the alerts count it as a member.
+# For Prometheus.
 apiVersion: v1
 kind: Service
 metadata:
