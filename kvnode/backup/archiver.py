@@ -64,13 +64,14 @@ class Archiver:
         self._keep = keep
         self._follower: Follower | None = None
         self._ended: tuple[str, int] | None = None      # a history and its last revision
+        self._exact: dict[tuple[str, int], int] = {}    # of the last follower, by such a pair
+        self._unknown_leases: set[int] = set()
         self._safe_at = time.monotonic()
         self._with_snapshot = ""                        # a history
         # The two threads share these:
         self._changed = threading.Condition()
         self._history = ""
         self._stored_at = 0.0                           # of the newest stored probe
-        self._in_doubt = False
         self._stopped = False
 
     def lag(self) -> float:
@@ -116,18 +117,19 @@ class Archiver:
         if tail is None or (tail.history, tail.last) == self._ended:
             revision = (await client.range(job.NO_KEY)).revision
             tail = ChangeFile(next_history(known, f"{cluster:x}"), "", revision, revision, 0, 0, 0)
-        before = self._follower
-        exact = before.exact if before and before.continues and before.tail == tail else None
         # A slow link may need longer for one message, so each failure doubles the patience.
         current = self._follower = Follower(
-            client, self._archive, tail, self._on_stored, self._log,
+            client, self._archive, tail, self._unknown_leases, self._on_stored, self._log,
             follower.STALL_SECONDS * 2 ** min(failures, 5))
         try:
-            await current.run(cluster, exact)
+            await current.run(cluster, self._exact.get((tail.history, tail.last)))
         except (CompactedError, StoreReplacedError) as error:
             # The next try begins a new history, unless another archiver has gone further.
             self._ended = tail.history, current.tail.last
             self._log(f"history {tail.history} ends at revision {current.tail.last}: {error}")
+        finally:
+            if current.continues:
+                self._exact = {(tail.history, current.tail.last): current.exact}
 
     def _find_tail(self, cluster: str) -> tuple[list[str], ChangeFile | None]:
         """Returns all histories with files, and the last file of the cluster's newest one."""
@@ -145,8 +147,6 @@ class Archiver:
             if self._history != tail.history:
                 self._log(f"archiving history {tail.history}, now at revision {tail.last}")
             self._history, self._stored_at = tail.history, probe.monotonic
-            self._in_doubt |= not self._follower.is_certain
-            self._follower.is_certain = True
             if self._with_snapshot == tail.history:
                 self._safe_at = probe.monotonic
             self._changed.notify_all()
@@ -191,7 +191,7 @@ class Archiver:
                 prune_at = time.monotonic() + min(PRUNE_SECONDS, self._keep / 2)
 
     def _is_due(self, newest: Backup | None, users: int) -> bool:
-        return (newest is None or newest.users != users or self._in_doubt
+        return (newest is None or newest.users != users
                 or abs(time.time() - newest.taken) >= self._every)
 
     def _take_snapshot(self, client: Client, history: str, users: int) -> Backup:
@@ -202,11 +202,8 @@ class Archiver:
                 raise UnavailableError(f"history {history} has ended during its snapshot")
             return replace(snapshot, history=history, users=users)
 
-        answers_doubt = self._in_doubt
         snapshot = job.take(client, self._archive, confirm)
-        with self._changed:
-            self._in_doubt &= not answers_doubt
-            self._with_snapshot = history
+        self._with_snapshot = history
         self._log(f"backup {snapshot.name} is verified: revision {snapshot.revision}")
         with suppress(KvnodeError):
             job.report(client, snapshot)

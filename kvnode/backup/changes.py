@@ -29,12 +29,14 @@ import time
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from concurrent.futures import Future, ThreadPoolExecutor
+from datetime import datetime, timedelta
 from typing import NamedTuple, TypeVar
 
 from kvnode.backup.archive import HISTORY, Archive
 from kvnode.backup.packing import SUFFIX
 from kvnode.backup.storage import Storage
 from kvnode.base.errors import CorruptionError, DecodeError, NewerFormatError
+from kvnode.base.times import to_ms
 from kvnode.client.messages import message
 from kvnode.client.results import Event, GrantResult, Result
 
@@ -94,7 +96,8 @@ class Changes(NamedTuple):
     data: bytes
     """The encoded message. Keys and values appear in it as they are."""
     leases: dict[int, int]
-    """The granted TTL in seconds of the events' leases, by ID. It is 0 if the lease had ended."""
+    """The granted TTL in seconds of the events' leases, by ID. It is 0 if the lease had ended, or
+    if the cluster did not answer. In that case, a later file has the TTL."""
 
     def events(self) -> list[Event]:
         """Decodes the wanted events. Each has a stamp. Errors: DecodeError."""
@@ -106,6 +109,11 @@ class Changes(NamedTuple):
 
 def hour_now() -> str:
     return time.strftime("%Y-%m-%dT%H", time.gmtime())
+
+
+def end_of_hour(hour: str) -> int:
+    """Returns the time in milliseconds by which the files of a folder had been written."""
+    return to_ms(datetime.fromisoformat(f"{hour}Z") + timedelta(hours=1))
 
 
 def cluster_of(history: str) -> str:

@@ -10,7 +10,7 @@ from dataclasses import replace
 from typing import NamedTuple
 
 from kvnode.backup.archive import Archive, Backup
-from kvnode.backup.changes import Changes
+from kvnode.backup.changes import Changes, last_file, list_histories
 from kvnode.backup.job import scratch, source_of
 from kvnode.backup.periods import (
     NotArchivedError,
@@ -19,6 +19,7 @@ from kvnode.backup.periods import (
     period_at,
     period_with,
     stranded,
+    time_text,
 )
 from kvnode.base.errors import CorruptionError
 from kvnode.etcd_files.source import Source
@@ -70,7 +71,10 @@ def choose(
         raise NotArchivedError(f"there is no backup in {archive.storage.place}")
     if time_ms is not None:
         period = period_at(periods, time_ms)
-        return point_in(period, period.revision_at(time_ms), time_ms)
+        if (revision := period.revision_at(time_ms)) < period.first:
+            raise NotArchivedError(f"backup {period.snapshots[0].name} is later than "
+                                   f"{time_text(time_ms)}; leave out its name")
+        return point_in(period, revision, time_ms)
     if any(one.first <= revision <= one.last for one in periods):
         return point_in(period_with(periods, revision), revision)
     if not revision and stranded(archive, backups[-1:], periods):
@@ -78,8 +82,19 @@ def choose(
     if periods and not revision:
         newest = max(periods, key=lambda one: one.end_ms)
         if all(one.history or one.taken * 1000 <= newest.end_ms for one in backups):
+            if not name:
+                _check_later_histories(archive, newest, periods)
             return _end_of(newest, periods)
     return _among_snapshots(backups, revision)
+
+
+def _check_later_histories(archive: Archive, newest: Period, periods: list[Period]) -> None:
+    """An old history must not pass for the newest state. Errors: CorruptionError."""
+    for history in set(list_histories(archive.storage)) - {one.history for one in periods}:
+        if (tail := last_file(archive.storage, history)) and tail.end_ms > newest.end_ms:
+            raise CorruptionError(
+                f"history {history} is the newest, but has no intact snapshot; the name "
+                f"{newest.history} restores the state of {time_text(newest.end_ms)}")
 
 
 def _end_of(newest: Period, periods: list[Period]) -> RestorePoint:

@@ -8,6 +8,10 @@ A watch can't tell an idle cluster from a member that is cut off. So every tick 
 linearizable read of the revision. The probe is *reached* once the watch has responded after it, and
 has delivered that revision.
 
+While a revision above --max-client-bytes is on its way, the node refuses this client's requests. A
+refused probe is left out. A refused request for progress would end the watch, so none is sent while
+events are due.
+
 Invariants:
   1. Nothing is stored before the fingerprint has been compared.
   2. Only events advance the position. A progress notification never does.
@@ -104,20 +108,21 @@ class Follower:
     """Continues a history after its last file, `tail`.
 
     For a new history, `tail` has no name, and its `last` is the revision to begin with.
+    `unknown_leases` collects the leases whose TTL the cluster has not told yet.
     `on_stored` is called with each probe whose revision is in the archive.
     """
 
     def __init__(
-        self, client: WatchClient, archive: Archive, tail: ChangeFile,
+        self, client: WatchClient, archive: Archive, tail: ChangeFile, unknown_leases: set[int],
         on_stored: Callable[[Probe], None], log: Callable[[str], None], stall_seconds: float,
     ) -> None:
         self.tail = tail
         self.events = ChangeBuffer(tail.last, keep_first=not tail.name)
         self.continues = False          # the fingerprint has been compared
-        self.is_certain = True          # and it covered the contents, or a stamp
         self.exact = 0                  # the fingerprint of `tail` that covers the contents
         self._client = client
         self._archive = archive
+        self._unknown_leases = unknown_leases
         self._on_stored = on_stored
         self._log = log
         self._stall_seconds = stall_seconds
@@ -190,25 +195,37 @@ class Follower:
         if self.tail.name and full != self.tail.fingerprint:
             if public != self.tail.fingerprint or exact not in (None, full):
                 raise StoreReplacedError(f"its revision {self.tail.last} is not the archived one")
-            self.is_certain = self.events.stamped or exact is not None
+            if exact is None and not self.events.stamped:
+                raise StoreReplacedError("that can't be ruled out, because an encrypted archive "
+                                         f"can't compare etcd's revision {self.tail.last}")
         self.exact, self.continues = full, True
 
     async def _probe(self, stream: Stream, cluster: int) -> None:
         while True:
             started, known = (time.monotonic(), now_ms()), self.events.last
-            found = await self._client.range(NO_KEY)
+            try:
+                found = await self._client.range(NO_KEY)
+            except RequestError as error:
+                if error.code != Code.TOO_MANY_REQUESTS or self._is_stuck(self._heard_at):
+                    raise
+                await asyncio.sleep(TICK_SECONDS)
+                continue
             _check_cluster(found, cluster)
             if found.revision < max(known, self.events.first):
                 raise StoreReplacedError(f"its revision has gone back to {found.revision}")
             self._probes.append(Probe(found.revision, *started))
-            if self.events.size < FILE_BYTES:
+            if self._is_stuck(max(self._heard_at, self._probes[0].monotonic)):
+                raise UnavailableError(f"the watch is stuck at revision {self.events.last}, but "
+                                       f"the cluster is at {found.revision}")
+            # Events that are due will reach the probe. But the first revision may have none.
+            is_silent = started[0] >= self._heard_at + TICK_SECONDS
+            if self.events.size < FILE_BYTES and (found.revision <= self.events.last or (
+                    found.revision == self.events.first and is_silent)):
                 stream.send(PROGRESS_REQUEST)
-                waited = time.monotonic() - max(self._heard_at, self._probes[0].monotonic)
-                if waited > self._stall_seconds:
-                    raise UnavailableError(
-                        f"the watch is stuck at revision {self.events.last}, but the cluster is at "
-                        f"{found.revision}")
             await asyncio.sleep(TICK_SECONDS)
+
+    def _is_stuck(self, since: float) -> bool:
+        return self.events.size < FILE_BYTES and time.monotonic() > since + self._stall_seconds
 
     # --- storing ----------------------------------------------------------------------------------
 
@@ -247,7 +264,10 @@ class Follower:
             fingerprint=public if self._archive.keys.encrypts else exact, late=self._late)
         self._late, self._heard_at = False, time.monotonic()
         self._room.set()
-        await self._append(file, data, await self._look_up(list(leases)))
+        self._unknown_leases |= leases
+        found = await self._look_up(list(self._unknown_leases))
+        await self._append(file, data, dict.fromkeys(leases, 0) | found)
+        self._unknown_leases.difference_update(found)
         self.exact = exact
 
     async def _look_up(self, leases: list[int]) -> dict[int, int]:

@@ -8,7 +8,8 @@ another. So a history has one period, unless files are missing.
     changes/HISTORY/expired-REVISION-TAKEN-TIME    an empty file: an `Expiry`
 
 Invariants:
-  1. Every revision of a period restores, and so does every time outside its `blind` spans.
+  1. Every revision of a period restores, and so does every time outside its `blind` and
+     `twice` spans.
   2. `Period.read` yields each revision once and in order, or raises. It never skips one.
 """
 
@@ -28,6 +29,7 @@ from kvnode.backup.changes import (
     ChangeFile,
     Changes,
     cluster_of,
+    end_of_hour,
     fetch_ahead,
     list_files,
     list_histories,
@@ -36,6 +38,7 @@ from kvnode.backup.changes import (
 )
 from kvnode.backup.storage import Storage
 from kvnode.base.errors import CallerError, CorruptionError
+from kvnode.base.limits import CLOCK_STEP_MS_MAX
 from kvnode.base.times import format_iso, from_ms
 
 _EXPIRED = re.compile("expired" + "-([0-9]{1,19})" * 3)
@@ -81,9 +84,13 @@ class Period:
     """They are ordered by revision."""
     blind: list[tuple[int, int]] = field(default_factory=list)
     """Spans in which the times of the changes are unknown, because they came late from etcd."""
+    twice: list[tuple[int, int]] = field(default_factory=list)
+    """Spans that occurred twice, because the leader's clock was set back."""
     resumes: int = 0
     """If files are missing after `last`: the next revision that is there."""
     hours: list[_Hour] = field(default_factory=list, repr=False)
+    changed_ms: int = field(default=0, repr=False)
+    """The time of `last`."""
 
     @property
     def first(self) -> int:
@@ -99,10 +106,12 @@ class Period:
                 and (time_ms is None or one.taken * 1000 <= time_ms)][-1]
 
     def revision_at(self, time_ms: int) -> int:
-        """Returns the last revision at or before a time, and at least `first`.
+        """Returns the last revision at or before a time. It may be before `first`, or 0.
 
-        Errors: NotArchivedError if the time is in a blind span, and those of `read`.
+        Errors: NotArchivedError if the time is blind or occurred twice, and those of `read`.
         """
+        if any(start <= time_ms < end for start, end in self.twice):
+            raise _occurred_twice(time_ms)
         for start, end in self.blind:
             if start < time_ms < end:
                 raise NotArchivedError(
@@ -111,16 +120,22 @@ class Period:
                     "Give a revision, or another time")
         hours = [hour for hour in self.hours if hour.start_ms <= time_ms] or self.hours[:1]
         files = [file for file in list_files(self.archive.storage, self.history, hours[-1].name)
-                 if file.start_ms <= time_ms and not file.is_mark and file.last <= self.last]
+                 if min(file.start_ms, file.end_ms) <= time_ms and not file.is_mark
+                 and file.last <= self.last]
         revision = max((file.last for file in files if file.end_ms <= time_ms), default=0)
         for file in files:
             if file.last > revision:
+                is_past = False
                 for event in self._read(file).events():
-                    if event.kv.stamp and event.kv.stamp.time_ms <= time_ms:
+                    if not event.kv.stamp or event.kv.stamp.time_ms > time_ms:
+                        is_past = True
+                    elif is_past:       # The name does not show a step in the middle of a file.
+                        raise _occurred_twice(time_ms)
+                    else:
                         revision = max(revision, event.kv.mod_revision)
         if not files and hours[-1].start_ms <= time_ms:
             raise self._gone(hours[-1].last)
-        return max(revision, self.first)
+        return revision
 
     def files(self, first: int, last: int) -> Iterator[ChangeFile]:
         """Yields files that hold the revisions `first` to `last`. They may overlap.
@@ -169,13 +184,24 @@ class Period:
             if file.late and self.hours:
                 joins = self.blind and self.blind[-1][1] == self.end_ms
                 self.blind.append((self.blind.pop()[0] if joins else self.end_ms, file.end_ms))
+            start_ms = min(file.start_ms, file.end_ms)
+            low_ms = start_ms if file.first > self.last else file.end_ms
+            high_ms = max(self.changed_ms, file.start_ms)
+            if low_ms < high_ms - CLOCK_STEP_MS_MAX:
+                # A clock that was years ahead must not spoil all times until then.
+                self.twice.append((low_ms, min(high_ms, end_of_hour(file.hour))))
+                self.end_ms = file.end_ms
             if self.hours and self.hours[-1].name == file.hour:
-                self.hours[-1] = self.hours[-1]._replace(last=file.last)
-            else:
-                self.hours.append(_Hour(file.hour, file.start_ms, file.last))
-            self.last = file.last
+                start_ms = min(start_ms, self.hours.pop().start_ms)
+            self.hours.append(_Hour(file.hour, start_ms, file.last))
+            self.last, self.changed_ms = file.last, file.end_ms
         if file.last == self.last:
             self.end_ms = max(self.end_ms, file.end_ms)
+
+
+def _occurred_twice(time_ms: int) -> NotArchivedError:
+    return NotArchivedError(f"{time_text(time_ms)} is ambiguous, because the leader's clock was "
+                            "set back. Give a revision, or another time")
 
 
 def time_text(time_ms: int) -> str:
@@ -225,6 +251,7 @@ def _periods_of(archive: Archive, history: str, snapshots: list[Backup]) -> list
     for run in runs:
         run.end_ms = max(run.end_ms, run.start_ms)
         run.blind = [span for span in run.blind if span[1] > run.start_ms]
+        run.twice = [span for span in run.twice if span[1] > run.start_ms]
     return [run for run in runs if run.snapshots]
 
 

@@ -104,7 +104,7 @@ def _gap_between(after: Period | None, before: Period | None) -> Gap:
     else:
         text = f"the archive ends at {ends}" if ends else f"the archive begins after {begins}"
     return Gap(from_ms(after.end_ms) if after else None,
-               from_ms(before.start_ms) if before else None, text)
+               from_ms(before.start_ms) if before else None, text, bool(after and before))
 
 
 def _late_text(start_ms: int, end_ms: int) -> str:
@@ -119,7 +119,7 @@ def _bounds(period: Period, since: Point, until: Point) -> tuple[int, int]:
             return period.last
         # The changes of a blind span count as after any time inside it. `gaps` reports the span.
         starts = [start for start, end in period.blind if start < time_ms < end]
-        return period.revision_at(starts[0] if starts else time_ms)
+        return max(period.first, period.revision_at(starts[0] if starts else time_ms))
 
     first = since if isinstance(since, int) else revision_at(to_ms(just_before(since))) + 1
     last = until if isinstance(until, int) else revision_at(to_ms(until))

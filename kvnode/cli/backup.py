@@ -218,8 +218,9 @@ def _period_rows(periods: list[Period]) -> Iterator[_Row]:
                    f"revisions {one.first} to {one.last}, history {one.history}{damage}",
                    history=one.history, cluster=one.cluster, first=one.first, last=one.last,
                    damaged=bool(damage))
-        for start_ms, end_ms in one.blind:
-            yield span("late", start_ms, end_ms, "can be restored only by revision")
+        for kind, spans in ("late", one.blind), ("twice", one.twice):
+            for start_ms, end_ms in spans:
+                yield span(kind, start_ms, end_ms, "can be restored only by revision")
 
 
 @client_command(

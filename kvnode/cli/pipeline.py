@@ -277,8 +277,8 @@ def history(args: Args) -> None:
     kvnode history --prefix /shop/ --author alice --since 7d -w json
     kvnode history /shop/db/pool --archive s3://backups/prod
 
-    If a part of the period has been compacted, it lists the rest and exits with 1. With --archive
-    it needs no cluster, and reports what the archive lacks, but exits with 0.
+    If a part of the period after --since has been compacted, or is a gap in the archive, it lists
+    the rest and exits with 1. With --archive it needs no cluster.
     """
     from kvnode import pipeline
 
@@ -294,6 +294,9 @@ def history(args: Args) -> None:
     if args.since and found.compacted and not 0 < args.limit == len(found.revisions):
         raise Fault("the list is incomplete, because the period begins before the oldest history",
                     hint=f"--since {found.compacted} lists all that is left")
+    if args.since and any(gap.is_hole for gap in found.gaps):
+        raise Fault("the list may be incomplete, because the archive has a gap in this period",
+                    hint="`kvnode backup list` shows the periods without one")
 
 
 @client_command("[KEY]", *_TARGET_FLAGS, when("rev at", f"Read at {_A_WHEN}"))

@@ -121,7 +121,7 @@ class Display:
             report(f"{'Warning' if gap.start and gap.end else 'Note'}: {gap.text}")
         if self._as_json:
             gaps = [{"start": start and format_iso(start), "end": end and format_iso(end),
-                     "text": text} for start, end, text in history.gaps]
+                     "text": text} for start, end, text, _ in history.gaps]
             head = {"compacted": history.compacted} | ({"gaps": gaps} if gaps else {})
             write_line(_json({**head, "revisions": [
                 {"revision": one.revision, **stamps.as_json(one.stamp), **_counts(one),

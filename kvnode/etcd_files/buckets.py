@@ -198,7 +198,7 @@ def read_members(file: BoltReader) -> MemberTable:
 class Changes(Protocol):
     """Events in field 11 of `data`, of which the revisions `first` to `last` are imported.
 
-    `leases` has the TTLs of their leases by ID, or 0 for a lease that had ended.
+    `leases` has the TTLs of their leases by ID, or 0 if that is not known.
     """
 
     @property

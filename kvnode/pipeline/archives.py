@@ -17,11 +17,15 @@ Point = int | datetime
 
 
 class Gap(NamedTuple):
-    """A span about which an archive knows too little. None is an open end. `text` explains it."""
+    """A span about which an archive knows too little. None is an open end. `text` explains it.
+
+    `is_hole` says that changes may be missing between two periods.
+    """
 
     start: datetime | None
     end: datetime | None
     text: str
+    is_hole: bool = False
 
 
 class Excerpt(ABC):

@@ -4,10 +4,14 @@ from __future__ import annotations
 
 import json
 import shutil
+import subprocess
+import sys
 import threading
 import time
+import tomllib
 from collections.abc import Iterator
 from pathlib import Path
+from typing import Any
 
 import pytest
 
@@ -18,7 +22,7 @@ from kvnode.backup.choosing import choose
 from kvnode.backup.encryption import Keys
 from kvnode.backup.periods import NotArchivedError, list_periods, time_text
 from kvnode.backup.storage import Folder
-from kvnode.base.errors import DiskError
+from kvnode.base.errors import DiskError, UnavailableError
 from kvnode.base.limits import ENDED_LEASE_SECONDS, REVISION_BUMP
 from kvnode.cli.main import run
 from kvnode.client.client import Client
@@ -26,6 +30,7 @@ from tests.support.archives import Following, hurry, live, restored
 from tests.support.etcd import Etcd, find, why_missing
 from tests.support.linear import wait_until
 from tests.support.node import Node
+from tests.support.paths import ROOT
 
 needs_etcd = pytest.mark.skipif(find("etcd", build=False) is None, reason=why_missing())
 
@@ -117,6 +122,25 @@ def test_a_restore_has_the_keys_and_leases_of_its_time(
         assert len(list_histories(archive.storage)) == 2
         assert restored(archive) == live(second)
         assert restored(archive, time_ms=at_ms) == expected
+
+
+def test_a_lease_ends_although_its_lookup_has_failed(
+    url: str, client: Client, archive: Archive, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Otherwise a lock from the cluster's last second would be held for ever."""
+    async def fail(*_: Any, **__: Any) -> None:
+        raise UnavailableError("no leader")
+
+    with Following(archive, url) as following:
+        following.wait(client)
+        lease = client.grant(700).id
+        with monkeypatch.context() as patch:
+            patch.setattr(follower.WatchClient, "time_to_live", fail)
+            client.put("lock", "1", lease=lease)
+            following.wait(client)
+        client.put("other", "2")
+        following.wait(client)
+    assert [one.leases for one in choose(archive).changes()] == [{lease: 0}, {lease: 700}]
 
 
 def test_two_archivers_write_one_history(url: str, client: Client, archive: Archive) -> None:
@@ -244,6 +268,25 @@ def test_a_stuck_watch_raises_the_lag_and_is_replaced(
     assert restored(archive) == live(client)
 
 
+@pytest.mark.slow(seconds=10)
+def test_a_revision_above_the_clients_memory_limit(
+    archive: Archive, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Each event repeats the message. Until they are read, the node refuses this client."""
+    monkeypatch.setattr(follower, "TICK_SECONDS", 0.005)
+    with (Node(tmp_path / "data", f"--max-client-bytes={4 << 20}") as node,
+          Client(url := f"http://{node.address}", 60) as client):
+        with Following(archive, url) as following:
+            following.wait(client)
+            client.publish(dict.fromkeys(map(str, range(30_000)), ""), message="m" * 1000)
+            following.wait(client)
+        with Following(archive, url) as following:      # It reads that revision again.
+            following.wait(client)
+            last = client.put("last", "1").revision
+            following.wait(client)
+    assert [(one.first, one.last) for one in list_periods(archive)] == [(1, last)]
+
+
 def test_a_change_of_users_takes_a_snapshot(url: str, client: Client, archive: Archive) -> None:
     with Following(archive, url) as following:
         following.wait(client)
@@ -258,12 +301,11 @@ def test_the_drill_compares_with_the_cluster(
 ) -> None:
     with Following(archive, url) as following:
         following.wait(client)
-        for number in range(3):
-            client.put(f"key{number}", "right")
+        client.publish({f"key{number}": "right" for number in range(150)})
         following.wait(client)
     client.put("key0", "later")
     assert kvnode(archive, "verify", "--against", url) == 0
-    assert "its 3 keys equal the cluster's" in capfd.readouterr().out
+    assert "its 150 keys equal the cluster's" in capfd.readouterr().out
     read = type(archive.files).read
     with monkeypatch.context() as patch:
         patch.setattr(type(archive.files), "read",
@@ -274,6 +316,15 @@ def test_the_drill_compares_with_the_cluster(
     client.compact(client.put("key0", "compacted").revision)
     assert kvnode(archive, "verify", "--against", url) == 1
     assert "check that the archiver runs" in capfd.readouterr().err
+
+
+def test_the_extra_backup_suffices_to_archive_and_verify() -> None:
+    """The modules may import only what `pip install 'kvnode[backup]'` brings."""
+    project = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]
+    assert any(one.startswith("protobuf") for one in project["optional-dependencies"]["backup"])
+    code = "import sys, kvnode.backup.archiver, kvnode.backup.drill; print(*sys.modules)"
+    loaded = subprocess.check_output([sys.executable, "-c", code], text=True, timeout=60).split()
+    assert not {"kvnode.pipeline", "kvnode.server", "cryptography", "lmdb", "yaml"} & set(loaded)
 
 
 @needs_etcd
@@ -307,7 +358,7 @@ def test_etcd_is_rewound_under_the_same_cluster_id(
     assert restored(reader) == states[-1][1]
     assert restored(reader, time_ms=states[0][0]) == states[0][1]
     assert restored(reader, time_ms=states[1][0]) == states[1][1]
-    if writes == 3 and not encrypted:
+    if writes == 3:
         with pytest.raises(NotArchivedError, match="several histories"):
             choose(reader, revision=4)
 

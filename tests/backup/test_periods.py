@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import io
+import re
 from collections.abc import Callable
 from pathlib import Path
 
@@ -150,6 +151,66 @@ def test_a_snapshot_does_not_hide_the_changes_after_it(archive: Archive, tmp_pat
         choose(archive)
     assert run(["backup", "verify", "--from", str(tmp_path)]) == 1
     assert choose(archive, snapshot.name).revision == 4
+
+
+def test_a_named_snapshot_is_not_restored_for_an_earlier_time(archive: Archive) -> None:
+    """The download began in second 5, and the snapshot has the revision of second 7."""
+    add_snapshot(archive, 1)
+    name = add_snapshot(archive, 7, taken=5).name
+    for first in 1, 4, 7:
+        add_file(archive, first, first + 2)
+    assert revisions(archive, time_ms=6500) == list(range(1, 7))
+    assert choose(archive, name, time_ms=7500).revision == 7
+    with pytest.raises(NotArchivedError, match="is later than"):
+        choose(archive, name, time_ms=6500)
+
+
+def add_minutes(archive: Archive, *files: tuple[int, ...]) -> None:
+    """Adds files, each given as its hour in 1970 and the minutes of its revisions."""
+    add_snapshot(archive, last := 1)
+    write_changes(archive, ChangeFile(HISTORY, "1970-01-01T00", 1, 1, 0, 0, 0), b"", {})
+    for hour, *minutes in files:
+        events = [kv_pb2.Event(kv={"mod_revision": at, "stamp": {"time_ms": minute * 60_000}})
+                  for at, minute in enumerate(minutes, last + 1)]
+        file = ChangeFile(HISTORY, f"1970-01-01T{hour:02}", last + 1, last := last + len(events),
+                          minutes[0] * 60_000, minutes[-1] * 60_000, 0)
+        write_changes(archive, file, rpc_pb2.WatchResponse(events=events).SerializeToString(), {})
+
+
+@pytest.mark.parametrize("files", [
+    [(0, 10), (0, 30), (0, 50), (0, 20), (0, 55)], [(0, 10), (0, 30), (0, 50, 20), (0, 55)],
+    [(0, 10, 30, 50, 20, 55)]])
+def test_a_time_that_occurred_twice_is_refused(
+    archive: Archive, files: list[tuple[int, ...]]
+) -> None:
+    """The leader's clock was set back from minute 50 to 20."""
+    add_minutes(archive, *files)
+    for minute, revision in (15, 2), (52, 5), (55, 6):
+        assert choose(archive, time_ms=minute * 60_000).revision == revision
+    with pytest.raises(NotArchivedError, match="clock was set back"):
+        choose(archive, time_ms=35 * 60_000)
+
+
+def test_a_clock_that_was_far_ahead_spoils_only_its_hour(
+    archive: Archive, capfd: pytest.CaptureFixture[str]
+) -> None:
+    add_minutes(archive, (0, 10), (1, 10**6), (1, 70), (1, 80), (2, 140))
+    assert choose(archive, time_ms=130 * 60_000).revision == 5
+    for minute, why in (75, "clock was set back"), (141, "it ends at"):
+        with pytest.raises(NotArchivedError, match=why):
+            choose(archive, time_ms=minute * 60_000)
+    assert run(["backup", "list", "--from", archive.storage.place]) == 0
+    assert re.search("twice .*T01:10.* to .*T02:00", capfd.readouterr().out)
+
+
+def test_a_newer_history_without_a_snapshot_is_not_passed_over(archive: Archive) -> None:
+    add_snapshot(archive, 1)
+    add_file(archive, 1, 1)
+    add_file(archive, 2, 3)
+    add_file(archive, 8, 9, "0002-c")
+    with pytest.raises(CorruptionError, match=r"0002-c .* no intact snapshot.* name 0001-c"):
+        choose(archive)
+    assert choose(archive, HISTORY).revision == 3
 
 
 def test_two_clusters_at_once_need_a_name(archive: Archive) -> None:

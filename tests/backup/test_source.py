@@ -204,15 +204,15 @@ def test_no_gap_is_silent(client: Client, archive: Archive, kvnode: Command) -> 
     after = client.put("/shop/a", "4").revision
     recording.catch_up(ms(11))
 
-    def history(*words: object) -> tuple[list[int], list[tuple[str, str]]]:
-        printed = kvnode("history", NO_CLUSTER, "-wjson", *words)
+    def history(*words: object, status: int = 0) -> tuple[list[int], list[tuple[str, str]]]:
+        printed = kvnode("history", NO_CLUSTER, "-wjson", *words, status=status)
         gaps = json.loads(printed.splitlines()[0]).get("gaps", [])
         return listed(printed), [(gap["start"], gap["end"]) for gap in gaps]
 
     gap = at(1), at(10)
     assert history() == ([after, before], [(None, at(0)), gap, (at(11), None)])
-    assert history("--since", at(5), "--until", at(11)) == ([after], [gap])
-    assert history("--since", before, "--until", lost) == ([before], [gap])
+    assert history("--since", at(5), "--until", at(11), status=1) == ([after], [gap])
+    assert history("--since", before, "--until", lost, status=1) == ([before], [gap])
     assert history("--since", at(0), "--until", at(1)) == ([before], [])
     assert history("--since", after, "--until", after) == ([after], [])
     assert "Warning: the archive has a gap" in kvnode("history", NO_CLUSTER)
