@@ -30,4 +30,5 @@ def send(net: PeerSockets, member: int, payload: bytes, urgent: bool = False) ->
     end = time.monotonic() + SECONDS_MAX
     while not net.send(member, PeerFrame.MESSAGE, payload, urgent):
         assert time.monotonic() < end
-        select.select([net], [], [], 0.01)
+        # `net` stays readable until `receive`. Waiting for it would spin, and starve other threads.
+        time.sleep(0.005)
