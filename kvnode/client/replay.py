@@ -1,9 +1,6 @@
 """Reads the stored events of a range up to now, through a watch that ends. Caller: operations.
 
 Only a progress notification can tell that no further event is stored, so the watch asks for them.
-
-While a revision above --max-client-bytes is on its way, the node refuses this client's requests. A
-refused request for progress ends the watch after that revision. A new watch then continues.
 """
 
 from __future__ import annotations
@@ -11,8 +8,7 @@ from __future__ import annotations
 from collections.abc import AsyncIterator
 from contextlib import suppress
 
-from kvnode.base.codes import Code, Kind
-from kvnode.base.errors import RequestError
+from kvnode.base.codes import Kind
 from kvnode.client.link import Link
 from kvnode.client.messages import range_request
 from kvnode.client.results import Event
@@ -29,18 +25,11 @@ async def replay(
     probe = range_request(key, count_only=True)
     last = (await link.request(Kind.RANGE, probe, timeout)).revision
     stream = WatchStream(link, timeout, shared=False)
-    while True:
-        async with AsyncWatch(stream, key, range_end, start_revision, stamps=stamps) as watch:
-            try:
-                while watch.revision < last:
-                    events = await _take(watch, stream, probe)
-                    if events := [event for event in events if event.kv.mod_revision <= last]:
-                        yield events
-                return
-            except RequestError as error:
-                if error.code != Code.TOO_MANY_REQUESTS or watch.revision < start_revision:
-                    raise
-            start_revision = watch.revision + 1
+    async with AsyncWatch(stream, key, range_end, start_revision, stamps=stamps) as watch:
+        while watch.revision < last:
+            events = await _take(watch, stream, probe)
+            if events := [event for event in events if event.kv.mod_revision <= last]:
+                yield events
 
 
 async def _take(watch: AsyncWatch, stream: WatchStream, probe: bytes) -> list[Event]:
@@ -51,9 +40,6 @@ async def _take(watch: AsyncWatch, stream: WatchStream, probe: bytes) -> list[Ev
         if watch._partial:      # a large revision is arriving
             return []
         stream.request_progress()
-    try:    # A watch would wait for ever if the cluster is down. This read fails instead.
-        await stream.link.request(Kind.RANGE, probe, stream.timeout)
-    except RequestError as error:
-        if error.code != Code.TOO_MANY_REQUESTS:
-            raise
+    # A watch would wait for ever if the cluster is down. This read fails instead.
+    await stream.link.request(Kind.RANGE, probe, stream.timeout)
     return []

@@ -254,7 +254,7 @@ def test_every_revision_of_a_change_gets_its_message(
 def test_history_of_a_revision_above_the_clients_memory_limit(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Each event repeats the message. Until they are read, the node refuses this client."""
+    """Each event repeats the message. The client's other requests wait until they are read."""
     monkeypatch.setattr("kvnode.client.replay._QUIET_SECONDS", 0.001)
     with (Node(tmp_path / "data", f"--max-client-bytes={4 << 20}") as node,
           kvnode.connect(f"http://{node.address}", 60) as client):

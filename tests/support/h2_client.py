@@ -305,7 +305,7 @@ class Client(Pair):
 class Server:
     """An Http2 with echo methods that record their upcalls in `log`."""
 
-    def __init__(self, **options: int) -> None:
+    def __init__(self, **options: Any) -> None:
         self.http2 = Http2(**options)
         self.http2.set_clock(START)
         self.now = START

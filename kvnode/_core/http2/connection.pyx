@@ -18,7 +18,7 @@ Invariants:
      limit and the kernel's (TCP_NOTSENT_LOWAT, set by the listener).
   3. All memory held for a connection is charged to its account. Reading stops while its transport
      is paused and it uses half of its limit. Above the limit calls are refused, and a client that
-     keeps calling is disconnected.
+     keeps calling is disconnected. One watch's backlog is excused: a revision is queued whole.
   4. A client that sends too many resets, pings or useless frames gets GOAWAY with
      ENHANCE_YOUR_CALM. Its transport is closed LINGER_US later, so that it can read the reason.
   5. A client with many large requests waits. A stream's window covers the rest of a large message
@@ -163,7 +163,7 @@ cdef int cb_data(nghttp2_session *session, uint8_t flags, int32_t stream_id, con
         return 0
     try:
         c.http2.feed(s, p, n)
-        return c.refuse_over_limit(s) if c.http2.accounts.over_limit(c.account) else 0
+        return c.refuse_over_limit(s) if c.must_refuse() else 0
     except BaseException as error:
         return defer_error(user, error)
 
@@ -456,6 +456,7 @@ cdef class Connection:
     cdef uint64_t resets_us
     cdef uint32_t useless_frames       # since the last message
     cdef uint32_t refusals             # since it last used less than half of its limit
+    cdef Stream *excused               # its backlog refuses no call (invariant 3); or NULL
     # The request whose headers are arriving. The three texts are empty for a valid gRPC call.
     cdef Headers headers
     cdef bytes fault
@@ -619,6 +620,8 @@ cdef class Connection:
             nghttp2_session_set_stream_user_data(self.session, s.id, NULL)
             if self.headers.stream == s:
                 self.headers.stream = NULL
+            if self.excused == s:
+                self.excused = NULL
             self.end_reservation(s)
             s.link[0] = s.next
             if s.next != NULL:
@@ -689,7 +692,7 @@ cdef class Connection:
         http2.charge(s.call, headers.size)
         if headers.size > LARGE_HEADERS_BYTES:
             http2.accounts.check()
-        if http2.accounts.over_limit(self.account):
+        if self.must_refuse():
             return self.refuse_over_limit(s)
         if self.web and s.route == NULL and not headers.is_grpc:
             s.route = http2.web_route
@@ -790,6 +793,23 @@ cdef class Connection:
             nghttp2_submit_settings(self.session, NGHTTP2_FLAG_NONE, &window, 1)
 
     # --- flood protection -------------------------------------------------------------------------
+
+    cdef bint must_refuse(self) noexcept:
+        """Checks the memory limit, and excuses the two-way stream with the largest backlog."""
+        cdef Stream *s = self.streams if self.exceeds_limit() else NULL
+        while s != NULL:
+            if (s.route != NULL and s.route.client_streams and s.route.server_streams
+                    and (self.excused == NULL or s.queued > self.excused.queued)):
+                self.excused = s
+            s = s.next
+        return self.exceeds_limit()
+
+    cdef bint exceeds_limit(self) noexcept:
+        cdef int64_t backlog = self.excused.queued if self.excused != NULL else 0
+        self.account.out_bytes -= backlog
+        cdef bint over = self.http2.accounts.over_limit(self.account)
+        self.account.out_bytes += backlog
+        return over
 
     cdef int refuse_over_limit(self, Stream *s) except -1:
         """Refuses a call of a client above its memory limit, and disconnects one that persists."""

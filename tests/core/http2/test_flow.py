@@ -13,6 +13,7 @@ import h2.events
 import h2.exceptions
 import pytest
 
+from kvnode._core.admission.memory_accounts import MemoryAccounts
 from kvnode._core.http2.connection import Connection
 from kvnode._core.shared import meters, metrics
 from kvnode.api.metrics import render
@@ -112,6 +113,21 @@ def test_a_long_stream_does_not_starve_small_ones(server: Server) -> None:
         waits.append(len(pair.answers[long].data) - before)
     assert max(waits) <= 600_000
     assert len(pair.answers[long].data) > 1_000_000
+
+
+@pytest.mark.parametrize("streams", [1, 2])
+def test_one_streams_backlog_does_not_refuse_other_calls(streams: int) -> None:
+    """A watch queues a whole revision, however large. Only one stream is excused for that."""
+    server = Server(accounts=MemoryAccounts(one_max=1 << 20))
+    pair = Pair(server.http2, ack_data=False)
+    chats = [pair.open("/t.T/Chat") for _ in range(streams)]
+    for _ in range(24 // streams):
+        for chat in chats:
+            pair.send(chat, message(bytes(60_000)))
+    assert server.http2.accounts.out_bytes > 1 << 20
+    calls = [pair.call("/t.T/Echo", message(bytes(60_000))) for _ in range(24)]
+    refused = [call.status for call in calls].index(8)
+    assert refused in (range(15, 19) if streams == 1 else range(4, 8))
 
 
 def test_unread_responses_are_bounded(server: Server) -> None:
