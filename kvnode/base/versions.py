@@ -19,6 +19,9 @@ ETCD_STORAGE_VERSION = "3.7.0"
 API_VERSION = "3.7"
 """The API version as etcdctl prints it."""
 
-FORMAT = 1
-"""The newest format of log entries, and of frames between members, that this kvnode reads. It reads
-all older ones, too. It writes the format that every member reads (`state/members`)."""
+FORMAT = 2
+"""The newest format of log entries, and of frames between members, that this kvnode reads. It
+writes the format that every member reads (`state/members`)."""
+
+FRAME_FORMAT_MIN = 2
+"""The oldest format of frames. A member that reads only format 1 would skip entries with stamps."""

@@ -6,7 +6,7 @@ first 40 bytes of the header are the same in every format, so a member can name 
 format it can't read.
 
     0  char[4] "KVP1"
-    4  u8   the format that the receiver must be able to read (base/versions), at least 1
+    4  u8   the format that the receiver must be able to read (base/versions), at least 2
     5  u8   kind
     6  u16  zero
     8  u64  cluster id
@@ -15,7 +15,7 @@ format it can't read.
    32  u64  sender's incarnation. The upper half counts the starts of its data directory, and the
             lower half is a random number chosen at this start.
 
-Worked example, kind 4 without sender or receiver in cluster 1: `4b565031 01 04 0000`, then 1, 0, 0
+Worked example, kind 4 without sender or receiver in cluster 1: `4b565031 02 04 0000`, then 1, 0, 0
 and the incarnation as little-endian u64.
 """
 
@@ -52,18 +52,21 @@ class Header(NamedTuple):
 
     def encode(self, format: int = 1) -> bytes:
         """Encodes the header. The receiver must be able to read `format` (base/versions)."""
-        return _HEADER.pack(MAGIC, format, self.kind, 0, *self[1:])
+        return _HEADER.pack(MAGIC, max(format, versions.FRAME_FORMAT_MIN), self.kind, 0, *self[1:])
 
 
 def decode_header(data: bytes) -> Header:
-    """Decodes a header. Raises DecodeError if it is malformed or has a newer format."""
+    """Decodes a header. Raises DecodeError if it is malformed or has another format."""
     if len(data) != HEADER_BYTES or data[:4] != MAGIC:
         raise DecodeError("not a frame of a kvnode member")
     _, format, kind, zero, *ids = _HEADER.unpack(data)
     if format > versions.FORMAT:
         raise DecodeError(f"a frame of format {format}, this member reads formats up to "
                           f"{versions.FORMAT}")
-    if not format or zero:
+    if format < versions.FRAME_FORMAT_MIN:
+        raise DecodeError(f"a frame of format {format}, this member reads formats from "
+                          f"{versions.FRAME_FORMAT_MIN} on")
+    if zero:
         raise DecodeError("a frame with a malformed header")
     return Header(kind, *ids)
 

@@ -1,6 +1,6 @@
 """Decides from a frame's header whether a member accepts it. The simulator uses it too.
 
-A frame is refused if it is from another cluster, for another member, or in a newer format. Its
+A frame is refused if it is from another cluster, for another member, or in another format. Its
 sender receives REFUSED with the reason. A member that was removed, or that runs on an older copy of
 its data directory, receives REMOVED or OLD_COPY and exits.
 """

@@ -37,12 +37,12 @@ def test_a_new_format_is_written_once_all_members_read_it(tmp_path: Path) -> Non
         for node in made.cluster.nodes:
             made.faults += 1
             node.stop()
-            assert formats(node) == {FORMAT}
+            assert max(formats(node)) == FORMAT
             node.env[READS] = str(FORMAT + 1)
             node.start()
             made.wait_ops(60)
     for node in made.cluster.nodes:
-        assert formats(node) == {FORMAT, FORMAT + 1}
+        assert formats(node) - {1} == {FORMAT, FORMAT + 1}     # a node's own entries need only 1
 
     old = made.cluster.nodes[0]
     del old.env[READS]

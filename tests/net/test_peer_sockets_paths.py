@@ -146,17 +146,20 @@ def test_restarted_peer_is_reachable(
         three.close()
 
 
-def test_peer_with_a_newer_format_is_rejected_and_logged(
-    proxied: tuple[PeerSockets, PeerSockets, StallingProxy], caplog: pytest.LogCaptureFixture
+@pytest.mark.parametrize(("format", "known"), [(9, f"up to {FORMAT}"), (1, "from 2 on")])
+def test_peer_with_another_format_is_rejected_and_logged(
+    proxied: tuple[PeerSockets, PeerSockets, StallingProxy], caplog: pytest.LogCaptureFixture,
+    format: int, known: str,
 ) -> None:
     _, two, proxy = proxied
     sock: zmq.Socket[bytes] = zmq.Context.instance().socket(zmq.DEALER)
     sock.connect(f"tcp://127.0.0.1:{proxy.target}")
-    header = Header(PeerFrame.MESSAGE, CLUSTER, 0xABC, 2, 0).encode(9)
-    expected = f"a frame of format 9, this member reads formats up to {FORMAT}"
+    header = Header(PeerFrame.MESSAGE, CLUSTER, 0xABC, 2, 0).encode()
+    header = header[:4] + bytes([format]) + header[5:]
+    expected = f"a frame of format {format}, this member reads formats {known}"
     with caplog.at_level(logging.WARNING):
         for _ in range(3):
-            sock.send_multipart([header, b"from the future"])
+            sock.send_multipart([header, b"from another time"])
         end = time.monotonic() + SECONDS_MAX
         while not sock.poll(50):
             assert time.monotonic() < end and two.receive() == []

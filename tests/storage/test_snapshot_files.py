@@ -261,12 +261,12 @@ def test_a_snapshot_in_the_older_format_is_refused(
     raw = file.path.read_bytes()
     tail = decode_tail(raw[-TAIL_BYTES:])
     with monkeypatch.context() as older:
-        older.setattr(file_format, "VERSION", 1)
+        older.setattr(file_format, "VERSION", 3)
         raw = raw[:-TAIL_BYTES] + tail.encode()
     folder = IncomingFolder(tmp_path, CLUSTER, file.name)
     folder.open()
     folder.write(0, raw)
-    with pytest.raises(DecodeError, match="storage format 1, but this kvnode reads only format 3"):
+    with pytest.raises(DecodeError, match="storage format 3, but this kvnode reads only format 4"):
         folder.finish()
     folder.close()
     assert not has_snapshot(tmp_path, 60, 1)

@@ -193,13 +193,13 @@ def test_other_storage_formats_are_refused(tmp_path: Path) -> None:
     opened = open_for_write(tmp_path)
     path = opened.folder / "flushed"
     opened.close()
-    newer = b"KVNFLUSH\x04\0\0\0 and anything"
+    newer = b"KVNFLUSH\x05\0\0\0 and anything"
     path.write_bytes(newer + crc32c(newer).to_bytes(4, "little"))
-    with pytest.raises(NewerFormatError, match="has format 4, this kvnode reads formats up to 3"):
+    with pytest.raises(NewerFormatError, match="has format 5, this kvnode reads formats up to 4"):
         open_for_write(tmp_path)
-    older = b"KVNFLUSH\x02\0\0\0" + bytes(24)
+    older = b"KVNFLUSH\x03\0\0\0" + bytes(24)
     path.write_bytes(older + crc32c(older).to_bytes(4, "little"))
-    with pytest.raises(ConfigError, match=r"format 2.*`kvnode snapshot save`"):
+    with pytest.raises(ConfigError, match=r"format 3, .* format 4.*`kvnode snapshot save`"):
         open_for_write(tmp_path)
     path.rename(path.with_name("checkpoint"))
     with pytest.raises(ConfigError, match=r"format 1.*`kvnode snapshot save`"):
@@ -209,7 +209,7 @@ def test_other_storage_formats_are_refused(tmp_path: Path) -> None:
 def test_flushed_file_golden() -> None:
     saved = Flushed(300, 2, 65536)
     assert saved.encode()[:-4] == bytes.fromhex(
-        "4b564e464c555348 03000000 2c01000000000000 0200000000000000 0000010000000000")
+        "4b564e464c555348 04000000 2c01000000000000 0200000000000000 0000010000000000")
     assert Flushed.decode(saved.encode()) == saved
 
 

@@ -163,7 +163,7 @@ class Membership:
             known, self.table = self.table.format, MemberTable.decode(data)
             if self.table.format > versions.FORMAT:
                 raise NewerFormatError("this cluster's data", self.table.format, versions.FORMAT)
-            if self.table.format > known:
+            if self.table.format > max(known, versions.FRAME_FORMAT_MIN):
                 log.info(f"all members read format {self.table.format}: it is written from now on")
         if not self.table_index:
             warn_if_moved(self.start, self.table)

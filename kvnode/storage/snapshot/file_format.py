@@ -5,7 +5,7 @@ Role: layout only. Callers: storage/snapshot/send writes it, storage/snapshot/re
 The database comes first, so removing the tail turns a received file into a usable database.
 
      0  char[8] "KVNSNAP1"
-     8  u32  version = 3
+     8  u32  version = 4
     12  u32  crc32c of the database
     16  u64  applied index
     24  u64  applied term
@@ -16,7 +16,7 @@ The database comes first, so removing the tail turns a received file into a usab
     60  u32  crc32c of the preceding 60 bytes
 
 Worked example, a database of 4096 zero bytes, index 5, term 2, cluster 1, file 3:
-`4b564e534e415031 03000000 8941f998`, the five numbers, `00000000 b87fe404`.
+`4b564e534e415031 04000000 8941f998`, the five numbers, `00000000 fd2bd877`.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ from kvnode._core.bytes.crc32c import crc32c
 from kvnode.base.errors import DecodeError
 
 MAGIC = b"KVNSNAP1"
-VERSION = 3
+VERSION = 4
 _TAIL = struct.Struct("<8sIIQQQQQI")
 TAIL_BYTES = _TAIL.size + 4
 

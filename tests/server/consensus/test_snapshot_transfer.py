@@ -326,7 +326,7 @@ def test_layouts() -> None:
     assert ChunkAck.decode(ack.encode()) == ack
     tail = Tail(crc32c(bytes(4096)), 5, 2, 1, 3, 4096)
     raw = tail.encode()
-    assert raw[:16].hex() == "4b564e534e415031" + "03000000" + raw[12:16].hex()
+    assert raw[:16].hex() == "4b564e534e415031" + "04000000" + raw[12:16].hex()
     assert decode_tail(raw) == tail
     for at in range(len(raw)):
         with pytest.raises(DecodeError):
