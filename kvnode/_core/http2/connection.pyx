@@ -18,7 +18,7 @@ Invariants:
      limit and the kernel's (TCP_NOTSENT_LOWAT, set by the listener).
   3. All memory held for a connection is charged to its account. Reading stops while its transport
      is paused and it uses half of its limit. Above the limit calls are refused, and a client that
-     keeps calling is disconnected. One watch's backlog is excused: a revision is queued whole.
+     keeps calling is disconnected. One watch's events are excused: a revision is queued whole.
   4. A client that sends too many resets, pings or useless frames gets GOAWAY with
      ENHANCE_YOUR_CALM. Its transport is closed LINGER_US later, so that it can read the reason.
   5. A client with many large requests waits. A stream's window covers the rest of a large message
@@ -152,6 +152,10 @@ cdef int cb_frame(nghttp2_session *session, const nghttp2_frame *frame, void *us
         return (<Connection> user).on_frame(frame)
     except BaseException as error:
         return defer_error(user, error)
+
+
+cdef inline int64_t event_bytes(const Stream *s) noexcept:      # only events are shared segments
+    return 0 if s == NULL else max(0, <int64_t> (s.queued + s.out_at - s.out.n))
 
 
 cdef int cb_data(nghttp2_session *session, uint8_t flags, int32_t stream_id, const uint8_t *p,
@@ -456,7 +460,7 @@ cdef class Connection:
     cdef uint64_t resets_us
     cdef uint32_t useless_frames       # since the last message
     cdef uint32_t refusals             # since it last used less than half of its limit
-    cdef Stream *excused               # its backlog refuses no call (invariant 3); or NULL
+    cdef Stream *excused               # its events refuse no call (invariant 3); or NULL
     # The request whose headers are arriving. The three texts are empty for a valid gRPC call.
     cdef Headers headers
     cdef bytes fault
@@ -620,8 +624,7 @@ cdef class Connection:
             nghttp2_session_set_stream_user_data(self.session, s.id, NULL)
             if self.headers.stream == s:
                 self.headers.stream = NULL
-            if self.excused == s:
-                self.excused = NULL
+            self.excused = <Stream *> NULL if self.excused == s else self.excused
             self.end_reservation(s)
             s.link[0] = s.next
             if s.next != NULL:
@@ -795,20 +798,17 @@ cdef class Connection:
     # --- flood protection -------------------------------------------------------------------------
 
     cdef bint must_refuse(self) noexcept:
-        """Checks the memory limit, and excuses the two-way stream with the largest backlog."""
+        """Checks the memory limit, and excuses the stream with the most unsent events."""
         cdef Stream *s = self.streams if self.exceeds_limit() else NULL
         while s != NULL:
-            if (s.route != NULL and s.route.client_streams and s.route.server_streams
-                    and (self.excused == NULL or s.queued > self.excused.queued)):
-                self.excused = s
+            self.excused = s if event_bytes(s) > event_bytes(self.excused) else self.excused
             s = s.next
         return self.exceeds_limit()
 
     cdef bint exceeds_limit(self) noexcept:
-        cdef int64_t backlog = self.excused.queued if self.excused != NULL else 0
-        self.account.out_bytes -= backlog
+        self.account.out_bytes -= event_bytes(self.excused)
         cdef bint over = self.http2.accounts.over_limit(self.account)
-        self.account.out_bytes += backlog
+        self.account.out_bytes += event_bytes(self.excused)
         return over
 
     cdef int refuse_over_limit(self, Stream *s) except -1:

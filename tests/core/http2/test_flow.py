@@ -115,19 +115,21 @@ def test_a_long_stream_does_not_starve_small_ones(server: Server) -> None:
     assert len(pair.answers[long].data) > 1_000_000
 
 
-@pytest.mark.parametrize("streams", [1, 2])
-def test_one_streams_backlog_does_not_refuse_other_calls(streams: int) -> None:
-    """A watch queues a whole revision, however large. Only one stream is excused for that."""
+@pytest.mark.parametrize(("watches", "served"), [(1, range(15, 19)), (2, range(4, 8))])
+def test_the_events_of_one_watch_refuse_no_other_call(watches: int, served: range) -> None:
+    """A watch queues a whole revision, however large. All other responses still count."""
     server = Server(accounts=MemoryAccounts(one_max=1 << 20))
-    pair = Pair(server.http2, ack_data=False)
-    chats = [pair.open("/t.T/Chat") for _ in range(streams)]
-    for _ in range(24 // streams):
-        for chat in chats:
-            pair.send(chat, message(bytes(60_000)))
-    assert server.http2.accounts.out_bytes > 1 << 20
+    pair, writer = Pair(server.http2, ack_data=False), Pair(server.http2)
+    for _ in range(watches):
+        pair.open("/t.T/Shared")
+    pair.run()
+    stream = writer.open("/t.T/Shared")
+    for _ in range(24 // watches):
+        writer.send(stream, message(bytes(60_000)))
+    writer.run()
+    assert server.http2.accounts.shared_bytes > 1 << 20
     calls = [pair.call("/t.T/Echo", message(bytes(60_000))) for _ in range(24)]
-    refused = [call.status for call in calls].index(8)
-    assert refused in (range(15, 19) if streams == 1 else range(4, 8))
+    assert [call.status for call in calls].index(8) in served
 
 
 def test_unread_responses_are_bounded(server: Server) -> None:
