@@ -8,9 +8,9 @@ A watch can't tell an idle cluster from a member that is cut off. So every tick 
 linearizable read of the revision. The probe is *reached* once the watch has responded after it, and
 has delivered that revision.
 
-While a revision above --max-client-bytes is on its way, the node refuses this client's requests. A
-refused probe is left out. A refused request for progress would end the watch, so none is sent while
-events are due.
+A node that is short of memory may refuse requests while it sends a large revision. A refused probe
+is left out. A refused request for progress would end the watch, so none is sent while events are
+due.
 
 Invariants:
   1. Nothing is stored before the fingerprint has been compared.
