@@ -42,6 +42,11 @@ BODIES = {
     "large": b"\x0a" + varint(3 * MIB) + b"x" * (3 * MIB),
     "deep": nested(3000),
 }
+# Some bodies are valid requests: they name a user who does not exist, or the time 0.
+VALID_REFUSALS = {
+    "/kvnodepb.Sessions/End": "FAILED_PRECONDITION",
+    "/kvnodepb.History/RevisionAt": "OUT_OF_RANGE",
+}
 
 
 class Server:
@@ -104,8 +109,7 @@ def test_every_rpc(pair: tuple[Server, Server], name: str) -> None:
         if "reflection" in path or "kvnodepb" in path:      # etcd has none of these
             # Publish accepts larger messages, so it gets as far as their content.
             refusal = "INVALID_ARGUMENT" if path.endswith("/Publish") else "RESOURCE_EXHAUSTED"
-            # Sessions/End may take the bytes for the name of a user, who does not exist.
-            valid = "FAILED_PRECONDITION" if path.endswith("/End") else "OK"
+            valid = VALID_REFUSALS.get(path, "OK")
             assert got in ("INTERNAL", refusal, valid, "OK"), path
         elif got != (expected := theirs.status(path, BODIES[name])):
             differ[path] = (got, expected)
