@@ -11,6 +11,9 @@ It is an ordinary client of kvnode or etcd, and keeps nothing in the store. See 
     texts              matching for searches, and the check of JSON and YAML
     open_browser       opens the page
     static/            the page: app.js routes to the views, and api.js calls this server
+
+The page needs no build step: edit a file and reload. tools/console_libraries/build.js bundles its
+libraries into static/vendor.
 """
 
 from kvnode.base.extras import need

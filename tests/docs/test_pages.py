@@ -25,14 +25,8 @@ from tests.support.paths import ROOT
 from tests.support.tables import table
 
 ETCD_PAGE = ROOT / "docs" / "etcd.md"
-PAGES = [ROOT / name for name in (
-    "README.md", "ARCHITECTURE.md", "CONTRIBUTING.md", "CHANGELOG.md", "SECURITY.md",
-    "docs/protocol.md", "docs/etcd.md", "docs/operations.md", "docs/security.md",
-    "docs/load-testing.md", "docs/benchmarks.md", "docs/deploy.md", "docs/console.md",
-    "docs/pipelines.md", "docs/snapshots.md", "docs/archive.md", "docs/tour.md")]  # fmt: skip
-PAGES += sorted((ROOT / "docs" / "design").glob("*.md"))
-PAGES += [ROOT / "docs" / "conformance.md", ROOT / "docs" / "following.md"]
-PAGES += sorted(ROOT.glob("bindings/*/README.md"))
+PAGES = sorted(page for pattern in ("*.md", "docs/**/*.md", "bindings/*/README.md")
+               for page in ROOT.glob(pattern))
 DURATIONS = (("h", 3600), ("m", 60), ("s", 1))
 
 
@@ -177,6 +171,10 @@ def test_functions_that_are_named_exist(page: Path) -> None:
     for cell in re.findall(r"^\| \d+ \|([^|]*)\|", page.read_text(), re.MULTILINE):
         missing += [name for name in re.findall(r"`([a-z_]\w*)`", cell) if name not in called()]
     assert [m for m in missing if m != "BatchResponse.refused"] == []   # a protobuf field
+
+
+def test_readme_is_short() -> None:
+    assert len((ROOT / "README.md").read_bytes()) <= 5 * 1024
 
 
 def test_architecture_is_short() -> None:
