@@ -14,10 +14,11 @@
 # make bench-costs   measures the CPU time of the costliest requests against their budget
 # make bench-cleaning checks for 12 minutes that background work keeps up with writes
 # make fuzz          attacks every listener of a running cluster for SECONDS (600): ARGS=--help
+# make soak          uses the whole product for SECONDS (3600) while members are killed and frozen
 # make wheel         builds a source package and a wheel in dist/
 # make lint          runs all style checks; `make test` includes the quick ones
 # make data-rewrite  regenerates expected test outputs and generated tables
-.PHONY: setup run test test-slow test-clients test-deploy bench bench-large bench-publish bench-core bench-costs bench-cleaning sim sim-many sim-bugs fuzz lint wheel data-rewrite clean
+.PHONY: setup run test test-slow test-clients test-deploy bench bench-large bench-publish bench-core bench-costs bench-cleaning sim sim-many sim-bugs fuzz soak lint wheel data-rewrite clean
 
 # Tests start many processes, so cache bytecode even if the environment disables it.
 unexport PYTHONDONTWRITEBYTECODE
@@ -78,6 +79,9 @@ sim-bugs: setup
 
 fuzz: setup
 	@$(PY) -m tests.fuzz.cluster --seconds $(or $(SECONDS),600) --seed $(or $(SEED),0) $(ARGS)
+
+soak: setup
+	@$(PY) -m tests.soak --seconds $(or $(SECONDS),3600) --seed $(or $(SEED),0) $(ARGS)
 
 # auditwheel bundles LMDB and nghttp2, and checks that the wheel runs with glibc 2.24.
 wheel: setup

@@ -59,6 +59,25 @@ class Totals:
 TOTALS = Totals()
 
 
+@contextlib.contextmanager
+def suspended(node: Node, role: str = "") -> Iterator[None]:
+    """Suspends a node during the block, or only the process `role` (may be "supervisor")."""
+    if role == "supervisor":
+        pids = [node.pid]
+    elif role:
+        pids = [pid for name, pid in node.process_ids().items() if name.startswith(role)]
+    else:
+        pids = node.pids()
+    for pid in pids:
+        os.kill(pid, signal.SIGSTOP)
+    try:
+        yield
+    finally:
+        for pid in pids:
+            with contextlib.suppress(ProcessLookupError):
+                os.kill(pid, signal.SIGCONT)
+
+
 @dataclass
 class Trial:
     """One cluster under faults."""
@@ -85,24 +104,10 @@ class Trial:
         self.faults += 1
         node.kill_process(role)
 
-    @contextlib.contextmanager
-    def stopped(self, node: Node, role: str = "") -> Iterator[None]:
-        """Suspends a node during the block, or only the process `role` (may be "supervisor")."""
+    def stopped(self, node: Node, role: str = "") -> contextlib.AbstractContextManager[None]:
+        """Counts a fault, and returns `suspended(node, role)`."""
         self.faults += 1
-        if role == "supervisor":
-            pids = [node.pid]
-        elif role:
-            pids = [pid for name, pid in node.process_ids().items() if name.startswith(role)]
-        else:
-            pids = node.pids()
-        for pid in pids:
-            os.kill(pid, signal.SIGSTOP)
-        try:
-            yield
-        finally:
-            for pid in pids:
-                with contextlib.suppress(ProcessLookupError):
-                    os.kill(pid, signal.SIGCONT)
+        return suspended(node, role)
 
     def leads(self, nodes: Sequence[Node]) -> bool:
         """Returns whether any reachable node in `nodes` reports that it is the leader."""

@@ -122,14 +122,16 @@ class GrpcCaller:
 
 
 class NativeCaller:
-    """Calls the native protocol through kvnode's client, which handles failover."""
+    """Calls through kvnode's client, which handles failover. `options` are those of `Client`."""
 
     # A retried Txn that contains a range returns APPLIED, because range results are not kept.
     shows_range = False
 
-    def __init__(self, endpoints: Sequence[str], first: int, timeout: float) -> None:
+    def __init__(
+        self, endpoints: Sequence[str], first: int, timeout: float, **options: Any
+    ) -> None:
         ordered = [*endpoints[first:], *endpoints[:first]]
-        self.client = Client(ordered, timeout=timeout, name="recorder")
+        self.client = Client(ordered, timeout=timeout, name="recorder", **options)
 
     def ask(self, kind: Kind, body: bytes, writes: bool) -> tuple[str, Any]:
         """Returns (outcome, response)."""

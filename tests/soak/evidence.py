@@ -1,0 +1,91 @@
+"""Keeps all that a soak sees in files, so that its checks can be repeated without the run.
+
+| file, with .jsonl | each line is |
+|---|---|
+| operations | a client's request and its outcome, as in support/linear |
+| journal | an event of a watch on all keys |
+| watched | an event of a watch on the API server, or the list that it starts from |
+| rendered | new contents of the file that `render` writes |
+| states | all keys at one revision, from a member or from a restore |
+| levels | what a process or a folder uses |
+| faults | a fault, and how long the clients took to recover |
+| violations | something wrong that was noticed during the run |
+
+The output of each process is in logs/.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import json
+import re
+import threading
+import time
+import traceback
+from collections import deque
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any
+
+Line = dict[str, Any]
+
+ALARMING = re.compile(
+    r'Traceback|never retrieved|Exception ignored|"level": ?"(critical|fatal|panic)"'
+    r'|a process died(?!.*"status": ?-9\b)|a copier died|no client accounts for'
+    r"|quarantine|damaged|DAMAGED|differs"    # a member that repairs itself would hide the bug
+    r"|^panic:|consistency check failed")
+
+
+class Evidence:
+    """The files of one run. Threads may share it."""
+
+    def __init__(self, folder: Path) -> None:
+        self.folder = folder
+        self._start = time.monotonic()
+        self._lock = threading.Lock()
+
+    def seconds(self) -> float:
+        """Returns the age of the run."""
+        return time.monotonic() - self._start
+
+    def add(self, kind: str, line: Line) -> None:
+        with self._lock, open(self.folder / f"{kind}.jsonl", "a") as file:
+            file.write(json.dumps(line) + "\n")
+
+    def read(self, kind: str) -> list[Line]:
+        path = self.folder / f"{kind}.jsonl"
+        with self._lock:
+            return [*map(json.loads, path.read_text().splitlines())] if path.exists() else []
+
+    def say(self, text: str) -> None:
+        print(f"{self.seconds():6.0f} s  {text}", flush=True)
+
+    def violation(self, text: str) -> None:
+        """Prints a violation now. The run continues, and fails at its end."""
+        self.say(f"VIOLATION: {text}")
+        self.add("violations", {"text": f"after {self.seconds():.0f} s: {text}"})
+
+    @contextlib.contextmanager
+    def guard(self, what: str) -> Iterator[None]:
+        """Turns an exception in the block into a violation."""
+        try:
+            yield
+        except Exception:
+            self.violation(f"{what}: {traceback.format_exc(-3)}")
+
+
+class Log(deque[str]):
+    """Replaces a server's `tail`. It also saves every line, and reports the alarming ones."""
+
+    def __init__(self, evidence: Evidence, name: str) -> None:
+        super().__init__(maxlen=60)
+        self.evidence, self.name = evidence, name
+        self.path = evidence.folder / "logs" / f"{name}.log"
+        self.path.parent.mkdir(exist_ok=True)
+
+    def append(self, line: str) -> None:
+        super().append(line)
+        with open(self.path, "a") as file:
+            file.write(f"{self.evidence.seconds():.1f} {line}\n")
+        if ALARMING.search(line):
+            self.evidence.violation(f"{self.name} logged: {line[:300]}")

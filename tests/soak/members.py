@@ -1,0 +1,114 @@
+"""The soak's cluster: three members with TLS, CURVE and users, each reached over slow links."""
+
+from __future__ import annotations
+
+from contextlib import ExitStack, suppress
+from typing import Any
+
+import zmq
+
+from kvnode.base.errors import PeerError, RequestError
+from kvnode.client.client import Client
+from kvnode.client.credentials import Credentials
+from tests.soak.evidence import Evidence, Log
+from tests.support.authority import Authority
+from tests.support.cluster import SETTLE_SECONDS, Cluster
+from tests.support.linear import wait_until
+from tests.support.node import Node
+from tests.support.process import free_ports
+from tests.support.slow_link import SlowLink
+
+LINK = {"bytes_per_second": 20e6 / 8, "round_trip": 0.03}
+PASSWORD = "secret"
+RIGHTS = {"writer": ("READWRITE", "r/"), "pipeline": ("READWRITE", "/app/"),
+          "render": ("READ", "/app/")}
+"""What each user may do. The users `root` and `kubernetes` may do everything."""
+SMALL_LOG = {"KVNODE_WAL_SEGMENT_BYTES": "256KiB", "KVNODE_TEST_LOG_KEPT_BYTES": str(128 << 10)}
+"""The log reaches its size in minutes, and a member that was down may need a snapshot."""
+
+
+class Members(Cluster):
+    """Starts the cluster, and leaves its end to `stack`.
+
+    `urls` has the slow endpoints of each protocol. `direct` has a client of root for each member.
+    """
+
+    def __init__(self, evidence: Evidence, stack: ExitStack) -> None:
+        keys = evidence.folder / "keys"
+        keys.mkdir()
+        self.authority = Authority(keys)
+        server = self.authority.server()
+        (server_key, server_secret), (client_key, client_secret) = (
+            zmq.curve_keypair(), zmq.curve_keypair())
+        (keys / "server.curve").write_bytes(server_secret)
+        (keys / "client.curve").write_bytes(client_secret)
+        (keys / "allowed").write_bytes(client_key)
+        super().__init__(
+            evidence.folder, 3, *Authority(keys, "peer-ca").peer_flags(),
+            f"--cert-file={server.cert}", f"--key-file={server.key}", "--client-cert-auth",
+            f"--trusted-ca-file={self.authority.root.cert}", f"--zmq-key-file={keys}/server.curve",
+            f"--zmq-allowed-keys-file={keys}/allowed", env=SMALL_LOG, scheme="https")
+        self._curve = Credentials(
+            curve_key=f"{keys}/client.curve", curve_server_key=server_key.decode())
+        self._tls = self.certificate("nobody")      # so the password decides who the user is
+
+        def slow(target: int, port: int = 0) -> str:
+            return stack.enter_context(SlowLink(target, port=port, **LINK)).address
+
+        self.urls: dict[str, list[str]] = {"grpc": [], "native": []}
+        for node, peer_port in zip(self.nodes, free_ports(3), strict=True):
+            for flag, port in (("--listen-client-urls", node.port),
+                               ("--listen-peer-urls", peer_port)):
+                node.argv[node.argv.index(flag) + 1] = f"https://127.0.0.1:{port}"
+            slow(peer_port, int(node.peer_url.rpartition(":")[2]))
+            self.urls["grpc"].append(f"https://{slow(node.port)}")
+            self.urls["native"].append(f"tcp://{slow(node.zmq_port)}")
+            node.name = node.data_dir.name
+            node.tail = Log(evidence, node.name)
+        stack.callback(self.kill)
+        self.start()
+        root = self.certificate("root")
+        self.direct = {
+            node: stack.enter_context(Client(f"https://{node.address}", 60, credentials=root))
+            for node in self.nodes}
+        self._add_users(self.direct[self.leader()])
+
+    def _add_users(self, admin: Client) -> None:
+        admin.role_add("root")
+        for user in ("root", "kubernetes", *RIGHTS):
+            admin.user_add(user, PASSWORD)
+            if user in RIGHTS:
+                admin.role_add(user)
+                admin.role_grant_permission(user, *RIGHTS[user], prefix=True)
+            admin.user_grant_role(user, user if user in RIGHTS else "root")
+        admin.auth_enable()
+
+    def certificate(self, user: str) -> Credentials:
+        """Issues a client certificate, which is a login if that user exists."""
+        made = self.authority.issue(user)
+        return Credentials(str(self.authority.root.cert), str(made.cert), str(made.key))
+
+    def login(self, protocol: str, user: str) -> dict[str, Any]:
+        """Returns the options of a `Client`."""
+        return {"user": user, "password": PASSWORD,
+                "credentials": self._tls if protocol == "grpc" else self._curve}
+
+    def login_flags(self, protocol: str, user: str) -> list[str]:
+        """Returns the same as flags of a command."""
+        fields = self.login(protocol, user)["credentials"]._asdict()
+        return [f"--user={user}:{PASSWORD}",
+                *(f"--{name.replace('_', '-')}={value}" for name, value in fields.items() if value)]
+
+    def leader(self) -> Node:
+        found = []
+
+        def is_found() -> bool:
+            for node, client in self.direct.items():
+                with suppress(PeerError, RequestError):
+                    status = client.status(timeout=2)
+                    if status.leader == status.header.member_id:
+                        found.append(node)
+            return bool(found)
+
+        wait_until("the cluster has a leader", is_found, SETTLE_SECONDS)
+        return found[0]

@@ -1,0 +1,115 @@
+"""Runs a short soak, and shows that each of its checks can fail."""
+
+from __future__ import annotations
+
+import copy
+import os
+from collections.abc import Callable
+from contextlib import ExitStack
+from pathlib import Path
+
+import pytest
+
+from tests.deploy.programs import program
+from tests.soak import levels
+from tests.soak.checks import violations
+from tests.soak.evidence import Evidence, Line, Log
+from tests.soak.kubernetes import PREFIXES
+from tests.soak.run import run
+from tests.soak.users import GENERATION
+from tests.support.linear import NOT, OK
+
+
+class Forged(Evidence):
+    """The evidence of a run, in memory, so that a test can change it."""
+
+    def __init__(self, real: Evidence) -> None:
+        self.kinds = {path.stem: real.read(path.stem) for path in real.folder.glob("*.jsonl")}
+
+    def read(self, kind: str) -> list[Line]:
+        return self.kinds.get(kind, [])
+
+    def find(self, kind: str, prefix: str = "", **fields: object) -> Line:
+        """Returns the last line that has these fields, and a key with this prefix."""
+        return next(line for line in reversed(self.kinds[kind])
+                    if line.get("key", "").startswith(prefix) and fields.items() <= line.items())
+
+    def drop(self, kind: str, prefix: str = "", **fields: object) -> None:
+        self.kinds[kind].remove(self.find(kind, prefix, **fields))
+
+    def repeat(self, kind: str, prefix: str = "", **fields: object) -> None:
+        line = self.find(kind, prefix, **fields)
+        self.kinds[kind].insert(self.kinds[kind].index(line), line)
+
+    def answer(self, op: str, prefix: str = "r/", **fields: object) -> Line:
+        return self.find("operations", prefix, op=op, result=OK, **fields)
+
+
+MAPS, EVENTS = PREFIXES.values()
+FORGERIES: list[tuple[str, Callable[[Forged], object]]] = [
+    ("order: got revision", lambda run: run.drop("journal", "r/")),
+    ("order: {", lambda run: run.repeat("journal", "r/")),
+    ("writes: lost", lambda run: run.answer("put", user="grpc").update(value="other")),
+    ("writes: lost", lambda run: run.answer("put", user="native").update(revision=2)),
+    ("writes: lost", lambda run: run.answer("put", MAPS).update(revision=2)),
+    ("writes: lost", lambda run: run.answer("put", GENERATION).update(revision=1)),
+    ("writes: lost", lambda run: run.answer("put", MAPS).update(
+        op="delete", key=f"{MAPS}kept", value="", revision=0, deleted=1)),
+    ("writes: written twice", lambda run: run.answer("put").update(result=NOT)),
+    ("reads: stale", lambda run: run.answer("get", serializable=False).update(revision=2)),
+    ("reads: {", lambda run: run.answer("get").update(found={"value": "other"})),
+    ("reads: {", lambda run: run.answer("cas", succeeded=True).update(expect=1)),
+    ("reads: wrong list", lambda run: run.answer("get", "/registry/")["listed"].update(more=2)),
+    ("expiry", lambda run: run.answer("put", EVENTS).update(call=1 << 62)),
+    ("watches: got", lambda run: run.repeat("watched", MAPS, type="MODIFIED")),
+    ("watches: never got", lambda run: run.kinds.update(watched=[])),
+    ("pipeline: revision", lambda run: run.drop("journal", "/app/conf/")),
+    ("pipeline: the file is not a whole", lambda run: run.kinds["rendered"][0].update(text="1\n")),
+    ("pipeline: the file is not a whole", lambda run: run.kinds["rendered"].reverse()),
+    ("pipeline: the file is not current", lambda run: run.drop("rendered")),
+    ("states: archive", lambda run: run.find("states", source="archive")["keys"].popitem()),
+    ("states: n1", lambda run: run.find("states", source="n1")["keys"][GENERATION].update(crc=0)),
+    ("states: the keys", lambda run: run.drop("states", source="n2")),
+]
+
+
+@pytest.mark.slow(seconds=190)
+def test_a_short_soak_passes_and_forged_evidence_does_not(tmp_path: Path) -> None:
+    program("kube-apiserver")
+    evidence = run(tmp_path, seconds=100, seed=0)
+    assert violations(evidence) == []
+    real = Forged(evidence)
+    for expected, forge in FORGERIES:
+        forge(forged := copy.deepcopy(real))
+        assert any(text.startswith(expected) for text in violations(forged)), expected
+
+
+def test_a_leak_is_found_and_warming_up_is_not() -> None:
+    def rising(level: Callable[[int], int]) -> list[str]:
+        return levels.judge([
+            {"seconds": second, "name": "n0 applier", "levels": {"private KiB": level(second)}}
+            for second in range(0, 3600, 10)])[1]
+
+    assert rising(lambda second: 30_000 + 2 * second)
+    assert not rising(lambda second: 30_000 + 20 * min(second, 900) + 20 * (second % 100))
+
+
+def test_levels_count_descriptors_and_files(tmp_path: Path) -> None:
+    with ExitStack() as stack:
+        for number in range(200):
+            stack.enter_context(open(tmp_path / str(number), "wb", 0)).write(os.urandom(4096))
+        assert levels.of_process(os.getpid())["descriptors"] > 200
+    found = levels.of_folder(tmp_path)
+    assert found["files"] == 200 and found["file KiB"] >= 800
+
+
+@pytest.mark.parametrize(("line", "count"), [
+    ("Traceback (most recent call last):", 1),
+    ('{"msg": "this member goes into quarantine: its hash is wrong"}', 1),
+    ('{"msg": "a process died, starting it again", "status": -11}', 1),
+    ('{"msg": "a process died, starting it again", "status": -9}', 0),
+])
+def test_a_crash_in_a_log_is_a_violation(tmp_path: Path, line: str, count: int) -> None:
+    evidence = Evidence(tmp_path)
+    Log(evidence, "n0").append(line)
+    assert len(evidence.read("violations")) == count
