@@ -116,7 +116,7 @@ def dev(args: Args) -> int:
     KVNODE_* and ETCD_* variables are ignored.
 
     kvnode dev
-    kvnode dev --nodes 5 -- --snapshot-count=1000
+    kvnode dev --nodes 5 -- --log-level=debug
     """
     if args.positional and args.dash != 0:
         raise Fault(f"unexpected argument {args.positional[0]}", EXIT_ARGS, "put it after --")
