@@ -3,7 +3,7 @@
 `node.Node` accepts messages, ticks and proposals, and returns one `Ready` at a time.
 
 Reading order: the values (types, configuration, config), the parts of the state (log, progress,
-open_reads, state), the rules (quorum, replication, election, heartbeats, membership, reads), and
+open_reads, state), the rules (quorum, reads, replication, election, heartbeats, membership), and
 the interface (ready, node). Only `codec` is compiled.
 
 The caller's contract

@@ -19,12 +19,7 @@ from kvnode.raft.errors import CompactedError, MessageError
 from kvnode.raft.open_reads import Round
 from kvnode.raft.quorum import majority_value
 from kvnode.raft.state import Raft
-from kvnode.raft.types import (
-    LEADER,
-    NO_MEMBER,
-    Message,
-    ReadState,
-)
+from kvnode.raft.types import LEADER, NO_MEMBER, Message, ReadState
 
 
 def advance(r: Raft) -> None:
@@ -66,13 +61,19 @@ def start_round(r: Raft) -> None:
 
 
 def on_round_response(r: Raft, message: Message) -> None:
-    """Count a heartbeat response, and answer the reads of every round that now has a quorum."""
+    """Count a heartbeat response."""
     reads, progress = r.reads, r.progress[message.sender]
     if message.context <= progress.acked_round:
         return
     if message.context > reads.number:
         raise MessageError(f"D1: {message.sender} responded to future round {message.context}")
     progress.acked_round = message.context
+    finish_rounds(r)
+
+
+def finish_rounds(r: Raft) -> None:
+    """Answer the reads of every round that has a quorum of the current voters."""
+    reads = r.reads
     if not reads.rounds:
         return
     reached = majority_value([

@@ -14,6 +14,7 @@ Invariants, asserted:
 from collections.abc import Sequence
 
 from kvnode.base.ids import Index, MemberID, Term
+from kvnode.raft import reads
 from kvnode.raft.configuration import apply_change
 from kvnode.raft.errors import CompactedError, MessageError, OverloadedError, TransferringError
 from kvnode.raft.progress import PROBE, REPLICATE, SNAPSHOT, Progress
@@ -232,6 +233,7 @@ def _enact_next_change(r: Raft) -> None:
             if progress.state != SNAPSHOT:
                 send_append(r, member, progress)
         r.track_members()
+        reads.finish_rounds(r)      # a leader that is now alone gets no more responses
         if r.transferee not in r.configuration.voters:
             r.transferee = NO_MEMBER
 
