@@ -10,6 +10,7 @@ import struct
 import time
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import ExitStack
+from functools import partial
 from typing import NamedTuple
 
 from kvnode.base.codes import Kind
@@ -18,6 +19,7 @@ from tests.faults.zmtp import COMMAND, GREETING, MORE, Raw, frame
 from tests.support import hoarder
 from tests.support.hoarder import MIB, PREFACE, h2_frame, head, literal
 from tests.support.node import Node
+from tests.support.websocket import upgrade
 
 LOGIN = "/etcdserverpb.Auth/Authenticate"
 
@@ -26,10 +28,9 @@ def plain(node: Node) -> socket.socket:
     return socket.create_connection(("127.0.0.1", node.port), timeout=30)
 
 
-def websocket(node: Node) -> socket.socket:
+def websocket(node: Node, path: str = "/v3/watch") -> socket.socket:
     sock = plain(node)
-    sock.sendall(b"GET /v3/watch HTTP/1.1\r\nHost: x\r\nConnection: upgrade\r\nUpgrade: websocket"
-                 b"\r\nSec-WebSocket-Version: 13\r\nSec-WebSocket-Key: %s==\r\n\r\n" % (b"A" * 22))
+    sock.sendall(upgrade(path))
     assert b" 101 " in sock.recv(4096)
     return sock
 
@@ -122,8 +123,9 @@ ETCD_PORT = {
     "many JSON values": Crowd(100, plain, lambda: post(b'{"x":[%s1]}' % (b"{}," * 1_300_000))),
     "many headers": Crowd(400, plain, lambda: post(b"", b"ab:cd\r\n" * 8000, 1)),
     "pipelined requests": Crowd(30, plain, lambda: post(b"{}") * 800_000),
-    "unfinished WebSocket messages": Crowd(200, websocket, lambda: struct.pack(
-        ">BBQI", 0x82, 0xFF, 4_000_001, 0) + bytes(4_000_000)),
+    "unfinished WebSocket messages": Crowd(
+        200, partial(websocket, path="/v3/kv/put"),
+        lambda: struct.pack(">BBQI", 0x82, 0xFF, 4_000_001, 0) + bytes(4_000_000)),
     "WebSocket pings": Crowd(30, websocket, lambda: (b"\x89\xfd" + bytes(129)) * 400_000),
     "empty WebSocket messages": Crowd(100, websocket, lambda: b"\x82\x80\0\0\0\0" * MIB),
 }

@@ -116,6 +116,7 @@ class Connection(asyncio.Protocol):
         self.charge(self.buffered + len(data))
         self.holder.accounts.check()
         if self.holder.over_limit:
+            metrics.CLIENTS_ENDED.add()
             self.transport.abort()
             return
         self._feed(data)
@@ -292,8 +293,8 @@ class Connection(asyncio.Protocol):
 
     def _hand_over(self, module: ModuleType, scope: Scope) -> None:
         self.connections.discard(self)
-        self.transport.set_protocol(module.WebSocket(
-            self.transport, self.app, scope, self.body_bytes_max, self.connections))
+        self.transport.set_protocol(
+            module.WebSocket(self.transport, self.app, scope, self.connections))
 
     def on_responded(self, keep_alive: bool) -> None:
         """Continue with the next request, or close the connection."""

@@ -17,8 +17,8 @@ Invariants:
      stream, each message has a limit of its own.
   2. A stream whose client is not reading buffers at most HTTP_QUEUE_BYTES plus one message.
   3. A Range over many keys runs as a RangeStream, so its response is never in memory as a whole.
-  4. Responses are encoded in chunks and large bodies are parsed in a thread, so neither blocks the
-     loop.
+  4. Responses are encoded in chunks, streams are parsed in slices, and large bodies are parsed in a
+     thread, so none of them blocks the loop.
   5. A stream, a Lock and a Campaign are cancelled when their client disconnects.
   6. Bodies and responses are charged to the client. A large body waits while memory is short.
 """
@@ -27,6 +27,7 @@ from __future__ import annotations
 
 import asyncio
 import re
+import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, contextmanager, suppress
@@ -47,6 +48,9 @@ from kvnode.proto import rpc_pb2 as rpcpb
 
 THREAD_BYTES = 64 * limits.KIB
 """Larger bodies are parsed in a thread."""
+
+SLICE_SECONDS = 0.001
+"""A stream is parsed for this long before other clients get their turn."""
 
 SMALL_LIMIT = 10
 """A Range that is limited to this many keys is not streamed."""
@@ -174,10 +178,20 @@ async def wait_for_turn(holder: Holder) -> None:
         await resumed.wait()
 
 
+async def in_slices(items: AsyncIterator[bytes]) -> AsyncIterator[bytes]:
+    """Yield the items, and let the loop run between them even if they never have to wait."""
+    until = time.monotonic() + SLICE_SECONDS
+    async for item in items:
+        yield item
+        if time.monotonic() > until:
+            await asyncio.sleep(0)
+            until = time.monotonic() + SLICE_SECONDS
+
+
 async def parse_stream(kind: type[Message], receive: Receive) -> AsyncIterator[bytes]:
     """Yield the messages of a body as they arrive. Raises Refused and DisconnectedError."""
     pending = b""
-    async for chunk in asgi.body_chunks(receive):
+    async for chunk in in_slices(asgi.body_chunks(receive)):
         pending += chunk
         # Only a closing brace can complete an object, so don't parse again without one.
         if b"}" in chunk or pending.lstrip()[:1] not in (b"", b"{"):
@@ -375,7 +389,9 @@ class JsonCall:
         async def on_response(raw: bytes) -> None:
             await emit("result", json_mapping.encode(rpc.response.FromString(raw)))
 
-        await self.send({"type": "websocket.accept"})
+        bytes_max = (limits.HTTP_STREAM_BYTES_MAX if rpc.server_streams
+                     else body_bytes_max(self.site.config))
+        await self.send({"type": "websocket.accept", "bytes_max": bytes_max})
         try:
             if rpc.server_streams:
                 await self.relay(parse_stream(rpc.request, self.receive), on_response)
@@ -418,7 +434,7 @@ class JsonCall:
         """Pass the requests to the call, then wait until the client disconnects."""
         with suppress(DisconnectedError):
             with suppress(Refused):     # etcd half-closes at the first value that it can't parse
-                async for request in requests:
+                async for request in in_slices(requests):
                     call.send(request)
                     if not self.rpc.client_streams:
                         break

@@ -2,7 +2,7 @@
 
 Caller: api/http/http1, which has parsed the request. It loads this module in a thread, and only
 when a client opens a WebSocket. The application gets ASGI's messages, but no `websocket.connect`,
-and text arrives as `bytes`.
+and text arrives as `bytes`. Its `websocket.accept` has `bytes_max`, the size limit of a message.
 
 Invariants:
   1. Nothing is read until the application has accepted the handshake.
@@ -27,7 +27,7 @@ from websockets.protocol import SEND_EOF, State
 from websockets.server import ServerProtocol
 
 from kvnode._core.admission.memory_accounts import Holder
-from kvnode._core.shared import connection_errors
+from kvnode._core.shared import connection_errors, metrics
 from kvnode.api.calls import spawn
 from kvnode.api.http.asgi import App, DisconnectedError, Message, Scope
 from kvnode.base import limits
@@ -52,17 +52,16 @@ class WebSocket(asyncio.Protocol):
     """Shutdown does not wait for a WebSocket, because it would never end."""
 
     def __init__(
-        self, transport: asyncio.Transport, app: App, scope: Scope, message_bytes_max: int,
-        connections: set[Any],
+        self, transport: asyncio.Transport, app: App, scope: Scope, connections: set[Any]
     ) -> None:
         self.loop = asyncio.get_running_loop()
         self.transport = transport
         self.connections = connections
         self.holder: Holder = scope["holder"]
-        self.protocol = ServerProtocol(state=State.OPEN, max_size=message_bytes_max, logger=_silent)
+        self.protocol = ServerProtocol(logger=_silent)
+        """It is CONNECTING until the application accepts. One that parses frames replaces it."""
         self.response = self._check_handshake(scope)
         """The response to the handshake. The application may replace it with a refusal."""
-        self.accepted = False
         self.unparsed = bytearray()
         self.in_parser = 0
         """The bytes of an incomplete frame, which the library holds."""
@@ -91,7 +90,7 @@ class WebSocket(asyncio.Protocol):
 
     def shutdown(self) -> None:
         """Close the connection, because the gateway is stopping."""
-        if self.accepted:
+        if self.protocol.state is State.OPEN:
             self._fail(CloseCode.SERVICE_RESTART)
         self._close()
 
@@ -112,6 +111,7 @@ class WebSocket(asyncio.Protocol):
         self._charge()
         self.holder.accounts.check()
         if self.holder.over_limit:
+            metrics.CLIENTS_ENDED.add()
             self.transport.abort()
 
     def pause_writing(self) -> None:
@@ -159,7 +159,7 @@ class WebSocket(asyncio.Protocol):
         if self.silent_intervals > 1:
             self.transport.abort()
             return
-        if self.accepted and self.protocol.state is State.OPEN:
+        if self.protocol.state is State.OPEN:
             self.protocol.send_ping(b"")
             self._flush()
         self.timer = self.loop.call_later(
@@ -188,6 +188,12 @@ class WebSocket(asyncio.Protocol):
             except UnicodeDecodeError:
                 self._fail(CloseCode.INVALID_DATA, "a text message is not UTF-8")
             self._flush()
+        self._maybe_resume_reading()
+
+    def _maybe_resume_reading(self) -> None:
+        """Read on, unless the parser or the application lags, or memory is short."""
+        if self.unparsed or self.queued > limits.HTTP_AHEAD_BYTES_MAX:
+            return
         if (self._input_bytes <= limits.HTTP_AHEAD_BYTES_MAX
                 or not self.holder.must_wait(self._resume_reading)):
             self._resume_reading()
@@ -221,7 +227,7 @@ class WebSocket(asyncio.Protocol):
         except Exception as error:
             connection_errors.report(error)
         # After a close frame, wait for the client's. Otherwise a reset could overtake the output.
-        if self.protocol.state is State.OPEN:
+        if self.protocol.state is not State.CLOSING:
             self._close()
 
     async def _receive(self) -> Message:
@@ -234,6 +240,8 @@ class WebSocket(asyncio.Protocol):
         self.queued -= len(message) + MESSAGE_BYTES
         self._charge()
         self.holder.message_done()
+        if not self.messages:
+            self._maybe_resume_reading()
         return {"type": "websocket.receive", "bytes": message}
 
     async def _send(self, message: Message) -> None:
@@ -242,7 +250,8 @@ class WebSocket(asyncio.Protocol):
             raise DisconnectedError
         match message["type"]:
             case "websocket.accept":
-                self.accepted = True
+                self.protocol = ServerProtocol(
+                    state=State.OPEN, max_size=message["bytes_max"], logger=_silent)
                 self.transport.write(self.response.serialize())
                 self.transport.resume_reading()
             case "websocket.send":

@@ -3,12 +3,19 @@
 from __future__ import annotations
 
 import asyncio
+import time
 from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from typing import Any
+from unittest.mock import Mock
 
 import pytest
 import uvloop
 from websockets.frames import Opcode
 
+from kvnode._core.admission.memory_accounts import MemoryAccounts
+from kvnode._core.shared import metrics
+from kvnode.api.http import json_gateway, json_mapping
 from kvnode.base import limits
 from kvnode.proto import rpc_pb2
 from tests.support.http_site import FakeSite, Served, parse_response
@@ -81,7 +88,8 @@ def test_fragments_with_a_ping_between_them_and_a_close() -> None:
 @pytest.mark.parametrize(("data", "code"), [
     (b"\x81\x00", 1002), (frame(b"", Opcode.CONT), 1002), (frame(b"\xff"), 1007),
     (b"\x82\xff" + (1 << 40).to_bytes(8, "big"), 1009), (None, 1012),
-], ids=["unmasked", "no first fragment", "not UTF-8", "too large", "shutdown"])
+    (frame(b"{}" * limits.HTTP_STREAM_BYTES_MAX)[:14], 1009),
+], ids=["unmasked", "no first fragment", "not UTF-8", "too large", "shutdown", "above 64 KiB"])
 def test_the_close_frame_says_why(data: bytes | None, code: int) -> None:
     async def case(served: Served) -> None:
         reader, writer = await opened(served)
@@ -137,5 +145,76 @@ def test_only_unreceived_input_is_charged() -> None:
         await until(lambda: accounts.in_bytes == idle + 40_000)
         writer.write(last[10_000:])
         await until(lambda: accounts.in_bytes < idle + 30_000)
+
+    serve(case)
+
+
+@pytest.mark.parametrize("messages", [
+    [b"{}" * 100], [b'{"x":[{}', *[b",{}"] * 100, b"]}"],
+], ids=["many requests in a message", "a request in many messages"])
+def test_a_stream_lets_other_clients_run(
+    messages: list[bytes], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The clock makes each attempt to parse take a millisecond."""
+    attempts, original = [0], json_mapping.decode_at
+
+    def decode_at(*arguments: Any) -> Any:
+        attempts[0] += 1
+        return original(*arguments)
+
+    monkeypatch.setattr(json_mapping, "decode_at", decode_at)
+    monkeypatch.setattr(time, "monotonic", lambda: attempts[0] / 1000)
+
+    async def case(served: Served) -> None:
+        served.site.handlers["/etcdserverpb.Lease/LeaseKeepAlive"] = lambda *_: None
+        _, writer = await opened(served)
+        writer.write(b"".join(map(frame, [*messages, b'{"ID":7}'])))
+        got = served.site.calls[0].got
+        while not got or got[-1].ID != 7:
+            before = attempts[0]
+            await asyncio.sleep(0)
+            assert attempts[0] - before < 10
+
+    serve(case)
+
+
+@pytest.mark.parametrize("over_websocket", [True, False])
+def test_a_client_above_its_limit_is_dropped_and_counted(
+    over_websocket: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    ended = Mock()
+    monkeypatch.setattr(metrics, "CLIENTS_ENDED", ended)
+
+    async def case(served: Served) -> None:
+        served.site.accounts = MemoryAccounts(one_max=30_000)
+        if over_websocket:
+            reader, writer = await opened(served)
+            writer.write(frame(b" " * 40_000, last=False))
+        else:
+            reader, writer = await served.open()
+            writer.write(b"GET / HTTP/1.1\r\nX: " + b"x" * 40_000)
+        with suppress(ConnectionError):
+            await reader.read()
+        ended.add.assert_called_once_with()
+
+    serve(case)
+
+
+def test_reading_pauses_while_messages_wait(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The stream takes one message in each turn of the loop, which is slower than they arrive."""
+    monkeypatch.setattr(json_gateway, "SLICE_SECONDS", -1)
+
+    async def case(served: Served) -> None:
+        served.site.handlers["/etcdserverpb.Lease/LeaseKeepAlive"] = lambda *_: None
+        _, writer = await opened(served)
+        (connection,), got = served.http.connections, served.site.calls[0].got
+        writer.write(frame(b"{}") * 3000)
+        paused = False
+        while len(got) < 3000:
+            await asyncio.sleep(0)
+            if connection.queued > limits.HTTP_AHEAD_BYTES_MAX:
+                paused = True
+                assert not connection.transport.is_reading()
+        assert paused and connection.transport.is_reading()
 
     serve(case)
