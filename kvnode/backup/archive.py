@@ -16,6 +16,8 @@ Invariants:
      unless they are encrypted.
   3. Only one part and its packed form are in memory at a time.
   4. A manifest is input. It counts as damaged unless it names its own folder, and parts in there.
+  5. A manifest of another format stops every command. Otherwise a restore would take an older
+     backup for the newest, and pruning would remove what that manifest needs.
 """
 
 from __future__ import annotations
@@ -26,15 +28,16 @@ import secrets
 import time
 from collections.abc import Iterator
 from contextlib import contextmanager
-from dataclasses import asdict, dataclass, replace
+from dataclasses import asdict, dataclass, fields, replace
 from typing import BinaryIO
 
 from kvnode.backup.encryption import Keys
 from kvnode.backup.packing import SUFFIX, PackedFiles, is_encrypted
 from kvnode.backup.storage import Storage
-from kvnode.base.errors import CorruptionError
+from kvnode.base.errors import CorruptionError, check_format
 from kvnode.base.limits import MIB
 
+FORMAT = 1
 PART_BYTES = 8 * MIB
 ABANDONED_SECONDS = 86_400.0
 _MANIFEST = ".json"
@@ -66,6 +69,7 @@ class Backup:
     """The history whose change files continue this snapshot, if the archiver took it."""
     users: int = 0
     """With `history`: a number that changes whenever the users or roles do."""
+    format: int = FORMAT
 
     @property
     def encrypted(self) -> bool:
@@ -73,13 +77,15 @@ class Backup:
 
 
 def _decode_manifest(name: str, data: bytes) -> Backup:
-    """Checks invariant 4. Errors: ValueError, TypeError, KeyError, RecursionError."""
+    """Errors: ValueError, TypeError, KeyError or RecursionError (4); CallerError (5)."""
     row = json.loads(data)
+    check_format(name + _MANIFEST, row["format"], FORMAT)
     backup = Backup(**{**row, "parts": tuple(row["parts"])})
     numbers = (backup.taken, backup.revision, backup.compacted, backup.keys, backup.bytes,
                backup.users)
     if not (
-        backup.name == name
+        len(row) == len(fields(Backup))
+        and backup.name == name
         and all(type(number) is int and 0 <= number < 1 << 63 for number in numbers)
         and all(str.isprintable(text) for text in (backup.cluster, backup.version))
         and (backup.history == "" or HISTORY.fullmatch(backup.history))
@@ -110,6 +116,7 @@ class Archive:
         """Returns the complete backups, oldest first.
 
         A backup with a damaged manifest has an empty cluster id and fails `verify`.
+        Errors: CallerError if a manifest has another format.
         """
         found = []
         for file in sorted(self.storage.listing().files):

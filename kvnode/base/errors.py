@@ -74,6 +74,15 @@ class NewerFormatError(CallerError):
                          "start the newer kvnode again")
 
 
+def check_format(what: str, found: int, known: int) -> None:
+    """Raises NewerFormatError or ConfigError unless `what` has the one format that is read."""
+    if found > known:
+        raise NewerFormatError(what, found, known)
+    if found < known:
+        raise ConfigError(f"{what} has format {found}, this kvnode reads only format {known}: "
+                          "use the kvnode that wrote it")
+
+
 class PeerError(KvnodeError):
     """The other side broke the protocol, and the connection is closed."""
 

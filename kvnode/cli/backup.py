@@ -192,7 +192,7 @@ def list_backups(args: Args) -> None:
 
 def _backup_row(backup: Backup) -> _Row:
     row = {"type": "backup", **vars(backup), "encrypted": backup.encrypted}
-    del row["parts"], row["users"]
+    del row["parts"], row["users"], row["format"]
     return row, (f"{backup.name}  revisions {backup.compacted} to {backup.revision}, "
                  f"{human_bytes(backup.bytes)}, cluster {backup.cluster}"
                  f"{', encrypted' * backup.encrypted}" if backup.cluster

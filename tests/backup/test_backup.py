@@ -13,9 +13,10 @@ import pytest
 
 from kvnode.backup import archive as module
 from kvnode.backup.archive import ABANDONED_SECONDS, Archive, Backup
+from kvnode.backup.choosing import choose
 from kvnode.backup.job import PAUSE_SECONDS_MAX, retry_in
 from kvnode.backup.storage import Folder
-from kvnode.base.errors import CorruptionError
+from kvnode.base.errors import CallerError, CorruptionError
 
 SNAPSHOT = random.Random(7).randbytes(10_500)      # ten and a half parts
 PARTS = 11
@@ -157,6 +158,26 @@ def test_a_manifest_is_not_trusted(tmp_path: Path, change: dict[str, object]) ->
     assert (tmp_path / "other" / "file").exists()
     with pytest.raises(CorruptionError, match="the manifest is invalid"):
         archive.verify(archive.backups()[0])
+
+
+@pytest.mark.parametrize("format", [0, 2])
+def test_a_manifest_of_another_format_is_not_skipped(tmp_path: Path, format: int) -> None:
+    archive = Archive(Folder(str(tmp_path)))
+    old, new = add(archive, taken=1), add(archive, taken=2)
+    archive.storage.write(f"{new.name}.json", json.dumps({"format": format, "x": 1}).encode())
+    for use in (lambda: choose(archive), lambda: archive.keep(1, old)):
+        with pytest.raises(CallerError, match=f"{new.name}.json has format {format}, .* 1:"):
+            use()
+
+
+def test_a_manifest_needs_every_field(tmp_path: Path) -> None:
+    archive = Archive(Folder(str(tmp_path)))
+    row = vars(backup := add(archive))
+    for missing in row:
+        rest = {name: value for name, value in row.items() if name != missing}
+        archive.storage.write(f"{backup.name}.json", json.dumps(rest).encode())
+        with pytest.raises(CorruptionError, match="the manifest is invalid"):
+            archive.verify(archive.backups()[0])
 
 
 def test_nothing_is_removed_through_a_link(tmp_path: Path) -> None:
