@@ -90,7 +90,7 @@ def incarnation_after(starts: bytes) -> int:
 
 def starts_of(incarnation: int) -> int:
     """Returns the start count of an incarnation."""
-    return incarnation >> _START_BITS or incarnation
+    return incarnation >> _START_BITS
 
 
 def is_older_copy(incarnation: int, known: int) -> bool:

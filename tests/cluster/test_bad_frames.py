@@ -15,6 +15,7 @@ from kvnode.raft.codec import encode_message
 from kvnode.raft.types import HEARTBEAT, PROPOSE, Entry, Message
 from tests.faults.zmtp import MORE, Raw
 from tests.support.cluster import Cluster, serving
+from tests.support.peer_frames import FIRST_START
 
 SENDER = 77
 
@@ -42,7 +43,8 @@ def test_malformed_frames_end_no_process(tmp_path: Path) -> None:
             ids = cluster.status(node).header
             with Raw(int(node.peer_url.rpartition(":")[2]), timeout=30) as peer:
                 for kind, payload in [*bad_frames(ids.member_id), (PeerFrame.CLUSTER_REQUEST, b"")]:
-                    peer.message(Header(kind, ids.cluster_id, SENDER, 0, 1).encode(), MORE)
+                    header = Header(kind, ids.cluster_id, SENDER, 0, FIRST_START)
+                    peer.message(header.encode(), MORE)
                     peer.message(payload)
                 while (response := peer.read_frame()).startswith(b"\x04PING"):
                     pass

@@ -21,12 +21,12 @@ from kvnode.base.errors import ConfigError, DecodeError
 from kvnode.base.versions import FORMAT
 from kvnode.net import peer_sockets
 from kvnode.net.members import Member, encode_members
-from kvnode.net.peer_frames import Chunk, ChunkAck, ChunkState, PeerFrame, Ping
+from kvnode.net.peer_frames import Chunk, ChunkAck, ChunkState, PeerFrame, Ping, incarnation_of
 from kvnode.net.peer_header import Header, decode_header
 from kvnode.net.peer_sockets import PART_BYTES, PeerSockets
 from kvnode.net.resolver import Answer
 from tests.support.linear import wait_until
-from tests.support.peer_frames import CLUSTER, SECONDS_MAX, send, wait
+from tests.support.peer_frames import CLUSTER, FIRST_START, SECONDS_MAX, send, wait
 from tests.support.process import free_ports
 from tests.support.slow_link import SlowLink
 
@@ -37,7 +37,7 @@ Pair = tuple[PeerSockets, PeerSockets, dict[int, list[str]]]
 def pair() -> Iterator[Pair]:
     ports = free_ports(2)
     urls = {1: [f"http://127.0.0.1:{ports[0]}"], 2: [f"http://127.0.0.1:{ports[1]}"]}
-    nets = [PeerSockets(CLUSTER, member, 10 + member, urls[member]) for member in (1, 2)]
+    nets = [PeerSockets(CLUSTER, member, FIRST_START, urls[member]) for member in (1, 2)]
     for net in nets:
         net.set_members(urls)
     yield nets[0], nets[1], urls
@@ -98,8 +98,8 @@ def test_a_frame_may_take_longer_than_the_timer_for_dead_peers(
     monkeypatch.setattr(peer_sockets, "DEAD_MS", 1000)
     (port,) = free_ports(1)
     with (
-        closing(PeerSockets(CLUSTER, 1, 11, ())) as one,
-        closing(PeerSockets(CLUSTER, 2, 12, [f"http://127.0.0.1:{port}"])) as two,
+        closing(PeerSockets(CLUSTER, 1, FIRST_START, ())) as one,
+        closing(PeerSockets(CLUSTER, 2, FIRST_START, [f"http://127.0.0.1:{port}"])) as two,
         SlowLink(port, 4_000_000) as link,
     ):
         one.set_members({2: [f"http://{link.address}"]})
@@ -116,8 +116,8 @@ def test_a_name_is_looked_up_until_one_of_its_addresses_responds(
         peer_sockets, "addresses_of", lambda _: answers.pop() if answers[1:] else answers[0])
     (port,) = free_ports(1)
     with (
-        closing(PeerSockets(CLUSTER, 1, 11, ())) as one,
-        closing(PeerSockets(CLUSTER, 2, 12, [f"http://127.0.0.1:{port}"])),
+        closing(PeerSockets(CLUSTER, 1, FIRST_START, ())) as one,
+        closing(PeerSockets(CLUSTER, 2, FIRST_START, [f"http://127.0.0.1:{port}"])),
     ):
         one.set_members({2: [f"http://two.test:{port}"]})
         end = time.monotonic() + SECONDS_MAX
@@ -158,7 +158,7 @@ def test_newcomers_that_stop_pinging_give_up_their_slots(
 
     def ping_from(member: int, url: str) -> None:
         ping = Ping(0, encode_members([Member(member, "", (url,))])).encode()
-        with closing(PeerSockets(CLUSTER, member, 1, ())) as sender:
+        with closing(PeerSockets(CLUSTER, member, FIRST_START, ())) as sender:
             sender.set_members({1: urls[1]})
             send(sender, 1, ping, urgent=True)
             one.on_ping(*wait(one))
@@ -183,9 +183,9 @@ def test_every_established_connection_is_reported() -> None:
     """This includes connections that the peer accepts immediately."""
     (port,) = free_ports(1)
     urls = {1: [f"http://127.0.0.1:{port}"]}
-    one = PeerSockets(CLUSTER, 1, 11, urls[1])
+    one = PeerSockets(CLUSTER, 1, FIRST_START, urls[1])
     for _ in range(20):
-        two = PeerSockets(CLUSTER, 2, 12, ())
+        two = PeerSockets(CLUSTER, 2, FIRST_START, ())
         two.set_members(urls)
         end = time.monotonic() + SECONDS_MAX
         while two.reached() != [1]:
@@ -216,7 +216,7 @@ def test_queues_are_bounded() -> None:
     listener.setsockopt(zmq.RCVHWM, 1)
     port = listener.bind_to_random_port("tcp://127.0.0.1")
     [own] = free_ports(1)
-    net = PeerSockets(CLUSTER, 1, 1, [f"http://127.0.0.1:{own}"])
+    net = PeerSockets(CLUSTER, 1, FIRST_START, [f"http://127.0.0.1:{own}"])
     net.set_members({2: [f"http://127.0.0.1:{port}"]})
     send(net, 2, b"first")
     before = net.dropped
@@ -239,7 +239,7 @@ def test_wrong_peer_is_rejected_and_logged(
 ) -> None:
     _, two, urls = pair
     [port] = free_ports(1)
-    wrong = PeerSockets(cluster, 9, 1, [f"http://127.0.0.1:{port}"])
+    wrong = PeerSockets(cluster, 9, FIRST_START, [f"http://127.0.0.1:{port}"])
     wrong.set_members({meant: urls[2]})
     with caplog.at_level(logging.WARNING):
         for _ in range(3):
@@ -270,7 +270,7 @@ def test_malformed_frames_are_dropped(pair: Pair) -> None:
 
 def test_a_busy_port_is_an_error(pair: Pair) -> None:
     with pytest.raises(ConfigError, match="can't listen on"):
-        PeerSockets(CLUSTER, 3, 1, pair[2][1])
+        PeerSockets(CLUSTER, 3, FIRST_START, pair[2][1])
 
 
 def test_non_member_can_request_cluster_information(
@@ -278,7 +278,7 @@ def test_non_member_can_request_cluster_information(
 ) -> None:
     _, two, urls = pair
     [port] = free_ports(1)
-    joiner = PeerSockets(0, 0, 5, [f"http://127.0.0.1:{port}"])
+    joiner = PeerSockets(0, 0, FIRST_START, [f"http://127.0.0.1:{port}"])
     joiner.set_members({2: urls[2]})
     end = time.monotonic() + SECONDS_MAX
     while not joiner.send(2, PeerFrame.CLUSTER_REQUEST, b""):
@@ -325,7 +325,7 @@ def test_exited_peer_is_reported_as_gone_once(
     assert one.gone == {2}
     one.gone.clear()
     # Further refused connections are not reported, and the restarted peer is reachable.
-    back = PeerSockets(CLUSTER, 2, 13, urls[2])
+    back = PeerSockets(CLUSTER, 2, incarnation_of(2, 1), urls[2])
     back.set_members(urls)
     send(one, 2, b"y", urgent=True)
     assert wait(back)[0].payload == b"y"
@@ -336,7 +336,7 @@ def test_exited_peer_is_reported_as_gone_once(
 def test_broken_connection_to_a_listening_peer_is_not_reported_as_gone() -> None:
     listener = socket.create_server(("127.0.0.1", 0))
     [own] = free_ports(1)
-    net = PeerSockets(CLUSTER, 1, 1, [f"http://127.0.0.1:{own}"])
+    net = PeerSockets(CLUSTER, 1, FIRST_START, [f"http://127.0.0.1:{own}"])
     net.set_members({2: [f"http://127.0.0.1:{listener.getsockname()[1]}"]})
     listener.settimeout(SECONDS_MAX)
     for _ in range(6):

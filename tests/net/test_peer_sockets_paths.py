@@ -16,12 +16,12 @@ import zmq
 from kvnode.base.errors import ConfigError
 from kvnode.base.versions import FORMAT
 from kvnode.net import peer_sockets
-from kvnode.net.peer_frames import PeerFrame
+from kvnode.net.peer_frames import PeerFrame, incarnation_of
 from kvnode.net.peer_header import Header, decode_header, split_reply
 from kvnode.net.peer_sockets import BULK_BYTES, PeerSockets
 from kvnode.raft import types
 from kvnode.server.consensus.entry_path import BULK
-from tests.support.peer_frames import CLUSTER, SECONDS_MAX, send, wait
+from tests.support.peer_frames import CLUSTER, FIRST_START, SECONDS_MAX, send, wait
 from tests.support.process import free_ports, memory
 
 MIB = 1 << 20
@@ -77,7 +77,7 @@ class StallingProxy:
 def proxied() -> Iterator[tuple[PeerSockets, PeerSockets, StallingProxy]]:
     ports = free_ports(2)
     urls = {m: [f"http://127.0.0.1:{p}"] for m, p in zip((1, 2), ports, strict=True)}
-    one, two = (PeerSockets(CLUSTER, m, 10 + m, urls[m]) for m in (1, 2))
+    one, two = (PeerSockets(CLUSTER, m, FIRST_START, urls[m]) for m in (1, 2))
     proxy = StallingProxy(ports[1])
     one.set_members({2: [f"http://127.0.0.1:{proxy.port}"]})
     two.set_members(urls)
@@ -132,7 +132,7 @@ def test_restarted_peer_is_reachable(
     url = [f"http://127.0.0.1:{port}"]
     two.set_members({3: url})
     for incarnation in range(3):
-        three = listening(3, incarnation, url)
+        three = listening(3, incarnation_of(1 + incarnation, 1), url)
         for urgent in (False, True):
             # The first frames may be sent on the connection to the previous incarnation.
             end = time.monotonic() + SECONDS_MAX
@@ -175,7 +175,7 @@ def stuck_peer() -> tuple[zmq.Socket[bytes], PeerSockets]:
     listener.setsockopt(zmq.RCVHWM, 1)
     port = listener.bind_to_random_port("tcp://127.0.0.1")
     [own] = free_ports(1)
-    net = PeerSockets(CLUSTER, 1, 1, [f"http://127.0.0.1:{own}"])
+    net = PeerSockets(CLUSTER, 1, FIRST_START, [f"http://127.0.0.1:{own}"])
     net.set_members({2: [f"http://127.0.0.1:{port}"]})
     send(net, 2, b"first")
     return listener, net

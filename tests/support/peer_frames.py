@@ -5,11 +5,12 @@ from __future__ import annotations
 import select
 import time
 
-from kvnode.net.peer_frames import PeerFrame
+from kvnode.net.peer_frames import PeerFrame, incarnation_of
 from kvnode.net.peer_header import Incoming
 from kvnode.net.peer_sockets import PeerSockets
 
 CLUSTER = 7
+FIRST_START = incarnation_of(1, 1)
 SECONDS_MAX = 10.0
 
 

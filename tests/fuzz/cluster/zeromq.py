@@ -34,6 +34,7 @@ from tests.fuzz.cluster.conversation import (
 from tests.fuzz.cluster.requests import hostile_request
 from tests.fuzz.cluster.target import Target
 from tests.support.hostile import MALFORMED_URLS, NUMBERS, PEER_URLS, TEXTS
+from tests.support.peer_frames import FIRST_START
 
 FIRST_ROUTING_ID = 0x6B8B4567       # libzmq counts up from the first result of rand()
 FROM_LEADER = (raft.APPEND, raft.HEARTBEAT, raft.SNAPSHOT, raft.TIMEOUT_NOW)
@@ -151,7 +152,7 @@ def peer_payload(rng: Random, target: Target, kind: int) -> bytes:
 
 
 def peer_frame(target: Target, kind: int, payload: bytes) -> bytes:
-    header = Header(kind, target.status.header.cluster_id, target.learner, 0, 1)
+    header = Header(kind, target.status.header.cluster_id, target.learner, 0, FIRST_START)
     return frame(header.encode(), MORE) + frame(payload)
 
 

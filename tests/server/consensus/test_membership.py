@@ -35,7 +35,7 @@ def test_start_count_of_a_member_is_kept_until_it_is_removed() -> None:
     membership = Membership(start, Mock(), node, Mock(), [], links, starts, Mock())
 
     def learn(*members: int) -> None:
-        rows = [Member(member, "", (), starts=10 * member) for member in members]
+        rows = [Member(member, "", (), starts=member << 32) for member in members]
         removed = frozenset(IDS) - {*members}
         table = MemberTable.of(rows)._replace(removed=removed)
         membership.on_table(Members(1, table.encode()).encode())
@@ -44,8 +44,8 @@ def test_start_count_of_a_member_is_kept_until_it_is_removed() -> None:
     node.configuration = Configuration(IDS[:2])
     learn(1, 2)
     assert [(removed, starts) for removed, starts, _ in reported] == [
-        (frozenset(), {1: 10, 2: 20, 3: 30}),
-        (frozenset({3}), {1: 10, 2: 20}),
+        (frozenset(), {1: 1 << 32, 2: 2 << 32, 3: 3 << 32}),
+        (frozenset({3}), {1: 1 << 32, 2: 2 << 32}),
     ]
 
 

@@ -13,7 +13,7 @@ import zmq
 
 from kvnode.net.peer_frames import PeerFrame, incarnation_of, later_start, starts_of
 from kvnode.net.peer_sockets import PeerSockets, fetch_cluster
-from tests.support.peer_frames import CLUSTER, SECONDS_MAX, send, wait
+from tests.support.peer_frames import CLUSTER, FIRST_START, SECONDS_MAX, send, wait
 from tests.support.process import free_ports
 
 
@@ -21,7 +21,7 @@ def nets(start: int) -> tuple[PeerSockets, PeerSockets]:
     """Returns the networks of members 1 and 2. `start` is the incarnation of member 2."""
     ports = free_ports(2)
     urls = {m: [f"http://127.0.0.1:{port}"] for m, port in zip((1, 2), ports, strict=True)}
-    made = PeerSockets(CLUSTER, 1, 9, urls[1]), PeerSockets(CLUSTER, 2, start, urls[2])
+    made = PeerSockets(CLUSTER, 1, FIRST_START, urls[1]), PeerSockets(CLUSTER, 2, start, urls[2])
     for net in made:
         net.set_members(urls)
     return made
@@ -97,5 +97,3 @@ def test_the_known_incarnation_never_goes_back() -> None:
     assert later_start(first, 0) == first and later_start(second, first) == second
     assert later_start(first, second) == second, "an older message may arrive late"
     assert later_start(copy, second) == second and later_start(second, copy) == copy
-    # Older member tables store a plain count of starts, such as 3, instead of an incarnation.
-    assert later_start(second, 3) == 3 and later_start(incarnation_of(4, 0), 3) == 4 << 32

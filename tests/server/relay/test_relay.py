@@ -31,7 +31,7 @@ from kvnode.server.relay import pipe, relay
 from tests.support.authority import CLIENT, Authority, Certificate, client_context
 from tests.support.config import load
 from tests.support.etcd import Etcd, find, why_missing
-from tests.support.peer_frames import CLUSTER, SECONDS_MAX, send, wait
+from tests.support.peer_frames import CLUSTER, FIRST_START, SECONDS_MAX, send, wait
 from tests.support.process import free_ports, memory
 from tests.support.relay import Relay
 
@@ -102,7 +102,7 @@ class Nets:
     def start(self, member: int, *flags: str) -> PeerSockets:
         """Starts a member that knows the URLs of all members."""
         net = PeerSockets(
-            CLUSTER, member, 10 + member, self.urls[member], self.endpoints(member, *flags))
+            CLUSTER, member, FIRST_START, self.urls[member], self.endpoints(member, *flags))
         self.open.callback(net.close)
         net.set_members(self.urls)
         return net
