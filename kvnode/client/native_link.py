@@ -389,7 +389,7 @@ class NativeLink(Link):
     def _on_hello_ok(self, limits: native.HelloOk) -> None:
         if limits.version != VERSION:
             raise DecodeError(f"{self._addresses.endpoint.url} chose version {limits.version} of "
-                              f"the protocol, which this client does not speak")
+                              f"the protocol, but this client speaks version {VERSION}")
         self._handshaken = True
         self._hello_deadline = NEVER
         if self._late and not limits.leader:

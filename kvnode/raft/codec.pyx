@@ -117,8 +117,10 @@ cdef object decode(const uint8_t *p, size_t n):
     cdef list entries = []
     if n < HEAD:
         raise DecodeError("message: shorter than its header")
-    if p[0] != VERSION or p[3] or p[2] & ~(REJECT | SNAPSHOT):
-        raise DecodeError(f"message: unknown version {p[0]} or flags {p[2]}")
+    if p[0] != VERSION:
+        raise DecodeError(f"message: it has version {p[0]}, but this kvnode reads {<int>VERSION}")
+    if p[3] or p[2] & ~(REJECT | SNAPSHOT):
+        raise DecodeError(f"message: unknown flags {p[2]}")
     if p[1] not in MESSAGE_TYPES:
         raise DecodeError(f"message: unknown type {p[1]}")
     if kv_load_u64(p + 8) == 0 or kv_load_u64(p + 16) == 0:

@@ -153,13 +153,19 @@ def encode_configuration(configuration: Configuration) -> bytes:
     return head + struct.pack(f"<{len(ids)}Q", *ids)
 
 
+def _check_head(what: str, version: int, unknown_flags: int) -> None:
+    if version != _VERSION:
+        raise DecodeError(f"{what}: it has version {version}, but this kvnode reads {_VERSION}")
+    if unknown_flags:
+        raise DecodeError(f"{what}: unknown flags {unknown_flags}")
+
+
 def decode_configuration(data: bytes) -> Configuration:
     """Inverse of `encode_configuration`; raises DecodeError only."""
     if len(data) < _HEAD.size:
         raise DecodeError("configuration: too short")
     version, flags, voters, learners, zero = _HEAD.unpack_from(data)
-    if version != _VERSION or flags or zero:
-        raise DecodeError(f"configuration: unknown version {version} or flags {flags}")
+    _check_head("configuration", version, flags or zero)
     if len(data) != _HEAD.size + 8 * (voters + learners):
         raise DecodeError("configuration: the length does not match the counts")
     ids = struct.unpack_from(f"<{voters + learners}Q", data, _HEAD.size)
@@ -181,8 +187,7 @@ def decode_change(data: bytes) -> ConfigurationChange:
     if len(data) < _CHANGE_HEAD.size:
         raise DecodeError("configuration change: too short")
     version, flags, count, context_bytes = _CHANGE_HEAD.unpack_from(data)
-    if version != _VERSION or flags & ~CHANGE_REPLACES:
-        raise DecodeError(f"configuration change: unknown version {version} or flags {flags}")
+    _check_head("configuration change", version, flags & ~CHANGE_REPLACES)
     context_at = _CHANGE_HEAD.size + _CHANGE.size * count
     if len(data) != context_at + context_bytes:
         raise DecodeError("configuration change: the length does not match the counts")

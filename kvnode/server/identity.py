@@ -48,6 +48,7 @@ from kvnode.storage.whole_file import whole_file
 log = logging.getLogger("supervisor")
 
 FORMAT = 2
+"""The format of identity.json, and of the directory's other files that carry no version."""
 JOIN_SECONDS = 10.0
 RETRY_SECONDS = 0.2
 CONNECT_SECONDS = 2.0    # a member that accepts no connection in this time is skipped
@@ -232,9 +233,8 @@ def open_identity(
     config: Config, layout: Layout, create: Callable[[Config, Layout], Identity] = create_identity
 ) -> Identity:
     """Reads the directory's identity, or creates it for an empty directory. Adds this start."""
-    path = Path(layout.identity)
     try:
-        raw = json.loads(path.read_text())
+        raw = read_identity_file(layout)
     except FileNotFoundError:
         place_log(layout, config.wal_dir, None)
         identity = create(config, layout)
@@ -243,8 +243,6 @@ def open_identity(
         for parent in Path(layout.data).parents:
             with suppress(OSError):     # It may be unreadable, or on a read-only file system.
                 fsync_dir(parent)
-    except (json.JSONDecodeError, UnicodeDecodeError) as error:
-        raise DiskError(f"{path} is damaged ({error}): restore it from a backup") from None
     else:
         identity = read_identity(config, raw)
         place_log(layout, config.wal_dir, (identity.cluster, identity.member))
@@ -253,14 +251,22 @@ def open_identity(
     return identity
 
 
+def read_identity_file(layout: Layout) -> dict[str, Any]:
+    """Returns the fields of identity.json. Errors: OSError; DiskError, also for another format."""
+    try:
+        raw: dict[str, Any] = json.loads(Path(layout.identity).read_text())
+        version, format = raw["version"], raw["format"]
+    except (ValueError, KeyError, TypeError) as error:
+        raise DiskError(
+            f"{layout.identity} is damaged ({error}): restore it from a backup") from None
+    if format != FORMAT:
+        raise DiskError(f"{layout.data} was written by kvnode {version} (format {format}), this is "
+                        f"{__version__} (format {FORMAT}): use that version")
+    return raw
+
+
 def read_identity(config: Config, raw: dict[str, Any]) -> Identity:
     """Returns the stored identity. Errors: ConfigError, DiskError, RemovedError."""
-    version = raw.get("format", 0)
-    if version != FORMAT:
-        raise DiskError(
-            f"{config.data_dir} was written by kvnode {raw.get('version')} (format "
-            f"{raw.get('format')}), this is {__version__} (format {FORMAT}): use that version"
-        )
     if raw["name"] != config.name:
         raise ConfigError(
             f'{config.data_dir} belongs to member "{raw["name"]}", not "{config.name}": '
@@ -271,11 +277,9 @@ def read_identity(config: Config, raw: dict[str, Any]) -> Identity:
     if why := raw.get("fenced"):
         raise DiskError(f"{config.data_dir} is fenced: {why}")
     member, cluster = int(raw["member"], 16), int(raw["cluster"], 16)
-    founders = [
-        Founder(int(id, 16), name, tuple(urls)) for id, name, urls in raw.get("founders", ())
-    ] or [Founder(member, config.name, tuple(config.cluster_members()[config.name]))]
+    founders = tuple(Founder(int(id, 16), name, tuple(urls)) for id, name, urls in raw["founders"])
     starts = bytes.fromhex(raw["starts"])
-    return Identity(config.name, member, cluster, tuple(founders), bool(raw.get("joined")), starts)
+    return Identity(config.name, member, cluster, founders, raw["joined"], starts)
 
 
 def write_identity(layout: Layout, identity: Identity) -> None:
@@ -294,7 +298,7 @@ def write_identity(layout: Layout, identity: Identity) -> None:
 
 def fence(layout: Layout, why: str) -> None:
     """Makes every later start of this directory fail with this reason. Durability: on return."""
-    replace_json(layout.identity, json.loads(Path(layout.identity).read_text()) | {"fenced": why})
+    replace_json(layout.identity, read_identity_file(layout) | {"fenced": why})
 
 
 def replace_json(path: str, value: object) -> None:

@@ -16,11 +16,9 @@ Invariants:
 
 from __future__ import annotations
 
-import json
 import os
 from collections.abc import Iterable, Iterator
 from contextlib import ExitStack, closing, contextmanager, suppress
-from pathlib import Path
 from typing import NamedTuple
 
 from kvnode.base.errors import CallerError
@@ -42,7 +40,7 @@ from kvnode.raft.errors import ConfigurationRefusedError
 from kvnode.raft.types import ENTRY_CONFIGURATION
 from kvnode.server.consensus.starts import StartFiles
 from kvnode.server.data_directory import lock_log, log_folder, open_data_dir, refuse_etcd_dir
-from kvnode.server.identity import fence
+from kvnode.server.identity import fence, read_identity_file
 from kvnode.server.process import Layout
 from kvnode.storage.log.log import Log
 from kvnode.storage.quarantine import MARK, read_mark
@@ -103,6 +101,7 @@ def stopped_log(path: str) -> Iterator[Log]:
     refuse_etcd_dir(path)
     if not os.path.exists(layout.identity):
         raise CallerError(f"{path} is not a member's data directory: {layout.identity} is missing")
+    read_identity_file(layout)      # Opening the log may repair it, so its format must be known.
     with ExitStack() as stack:
         stack.callback(os.close, open_data_dir(path))
         stack.callback(os.close, lock_log(layout))
@@ -138,7 +137,7 @@ def read_survivor(path: str) -> Survivor:
     try:
         with stopped_log(path) as wal:
             layout = Layout(path, "")
-            raw = json.loads(Path(layout.identity).read_text())
+            raw = read_identity_file(layout)
             name, member, cluster = raw["name"], int(raw["member"], 16), int(raw["cluster"], 16)
             if raw.get("fenced"):
                 raise CallerError(f"it is fenced: {raw['fenced']}; {_USE_SNAPSHOT}")

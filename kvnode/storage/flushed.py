@@ -32,7 +32,7 @@ from typing import NamedTuple
 from kvnode._core.bytes.crc32c import crc32c
 from kvnode._core.storage.lmdb_store import LmdbStore
 from kvnode._core.storage.store_txn import TREE_META, ReadTxn
-from kvnode.base.errors import ConfigError, CorruptionError, NewerFormatError
+from kvnode.base.errors import CorruptionError, check_format
 from kvnode.storage.files import write_durably
 
 FLUSHED = "flushed"
@@ -40,7 +40,6 @@ MAGIC = b"KVNFLUSH"
 VERSION = 4
 BODY = struct.Struct("<8sIQQQ")
 APPLIED = struct.Struct("<QQ")
-_FILE_OF_VERSION_1 = "checkpoint"
 
 
 class Flushed(NamedTuple):
@@ -60,20 +59,10 @@ class Flushed(NamedTuple):
         body, crc = data[:-4], int.from_bytes(data[-4:], "little")
         if len(body) < 12 or not body.startswith(MAGIC) or crc32c(body) != crc:
             raise CorruptionError("the position of the last flush is damaged", path)
-        if (version := int.from_bytes(body[8:12], "little")) > VERSION:
-            raise NewerFormatError(path, version, VERSION)
-        if version < VERSION:
-            raise _older_format(Path(path).parent, version)
+        check_format(path, int.from_bytes(body[8:12], "little"), VERSION)
         if len(body) != BODY.size:
             raise CorruptionError("the position of the last flush has a wrong header", path)
         return Flushed(*BODY.unpack(body)[2:])
-
-
-def _older_format(folder: Path, version: int) -> ConfigError:
-    return ConfigError(
-        f"{folder} has storage format {version}, and this kvnode reads format {VERSION}: start the "
-        "earlier kvnode, run `kvnode snapshot save`, and restore that snapshot into a new "
-        "directory with `kvnode snapshot restore`")
 
 
 def applied_position(txn: ReadTxn) -> tuple[int, int]:
@@ -89,8 +78,6 @@ def read_flushed(folder: Path) -> Flushed | None:
     try:
         return Flushed.decode((folder / FLUSHED).read_bytes(), str(folder / FLUSHED))
     except FileNotFoundError:
-        if (folder / _FILE_OF_VERSION_1).exists():
-            raise _older_format(folder, 1) from None
         return None
 
 

@@ -13,10 +13,12 @@ from pathlib import Path
 
 import pytest
 
+from kvnode._core.bytes.crc32c import crc32c
 from kvnode.base.codes import Code, Kind
 from kvnode.base.errors import RequestError
 from kvnode.client.client import Client
 from kvnode.client.messages import put_request, range_request
+from kvnode.storage.flushed import VERSION
 from tests.support.cluster import Cluster, serving
 from tests.support.node import CLI, Node
 from tests.support.process import free_base_port
@@ -140,14 +142,13 @@ def test_data_directories(
 
 
 @pytest.mark.parametrize("members", [1, 2])
-def test_the_old_format_is_refused_and_left_alone(tmp_path: Path, members: int) -> None:
+def test_another_format_is_refused_and_left_alone(tmp_path: Path, members: int) -> None:
     """A member of a cluster must not mistake it for damage, and replace it."""
     with serving(Cluster(tmp_path, members)) as cluster:
         node = cluster.nodes[0]
     folder = member(node.data_dir) / "state" / "00000001"
-    (folder / "flushed").rename(folder / "checkpoint")
-    (folder.parent / "CLEAN").write_text("1 5 3\n")
-    (folder.parent / "RUNNING").touch()
+    body = b"KVNFLUSH" + bytes([VERSION + (1 if members == 1 else -1)]) + bytes(27)
+    (folder / "flushed").write_bytes(body + crc32c(body).to_bytes(4, "little"))
 
     def files() -> dict[Path, bytes]:
         return {p: p.read_bytes() for p in member(node.data_dir).rglob("*") if p.is_file()}
@@ -159,7 +160,7 @@ def test_the_old_format_is_refused_and_left_alone(tmp_path: Path, members: int) 
         [*CLI, "verify", str(node.data_dir)], capture_output=True, text=True, env=node.env)
     assert done.returncode != 0
     for text in ("\n".join(node.tail), done.stderr):
-        assert re.search(r"storage format 1.*snapshot save.*snapshot restore", text), text
+        assert re.search(rf"has format \d, this kvnode reads .* {VERSION}:", text), text
         assert "Traceback" not in text and "damaged" not in text, text
     after = files()
     assert [path for path in before | after if before.get(path) != after.get(path)] == []

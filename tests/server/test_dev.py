@@ -74,7 +74,9 @@ def test_a_foreign_folder_is_refused(tmp_path: Path, base: int, opened: list[int
         plan(folder)
     damaged = tmp_path / "e"
     damaged.mkdir()
-    for text, message in (("{", "is damaged"), ("{}", "is damaged"), ('{"format": 2}', "a later")):
+    for text, message in (("{", "is damaged"), ("{}", "is damaged"),
+                          ('{"format": 2}', "has format 2, .* up to 1"),
+                          ('{"format": 0}', "has format 0, .* only format 1")):
         (damaged / "dev.json").write_text(text)
         with pytest.raises(CallerError, match=message):
             plan(damaged)

@@ -199,10 +199,7 @@ def test_other_storage_formats_are_refused(tmp_path: Path) -> None:
         open_for_write(tmp_path)
     older = b"KVNFLUSH\x03\0\0\0" + bytes(24)
     path.write_bytes(older + crc32c(older).to_bytes(4, "little"))
-    with pytest.raises(ConfigError, match=r"format 3, .* format 4.*`kvnode snapshot save`"):
-        open_for_write(tmp_path)
-    path.rename(path.with_name("checkpoint"))
-    with pytest.raises(ConfigError, match=r"format 1.*`kvnode snapshot save`"):
+    with pytest.raises(ConfigError, match="has format 3, this kvnode reads only format 4"):
         open_for_write(tmp_path)
 
 
