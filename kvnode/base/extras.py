@@ -27,3 +27,12 @@ def need_node_extensions() -> None:
         raise MissingExtraError(
             "this installation has only the client: a node, and the commands that read its files, "
             "run only on Linux")
+
+
+def explain_import_error(error: ImportError) -> None:
+    """Raises MissingExtraError if a client's command has imported something that a node has."""
+    name = error.name or ""
+    if name.startswith("kvnode._core"):
+        need_node_extensions()
+    elif name in ("google", "google.protobuf", "shtab", "yaml"):
+        need("server", name, "this command")

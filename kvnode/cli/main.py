@@ -124,10 +124,9 @@ def run(arguments: Sequence[str]) -> int:
         try:
             status = _run(name, words)
         except ImportError as error:
-            if (error.name or "").startswith("kvnode._core"):
-                from kvnode.base.extras import need_node_extensions
+            from kvnode.base.extras import explain_import_error
 
-                need_node_extensions()
+            explain_import_error(error)
             raise
         sys.stdout.flush()
         return status

@@ -12,9 +12,8 @@ from pathlib import Path
 import pytest
 
 from tests.support.node import ROOT, Node
+from tests.support.pages import CONSOLE, check_console
 
-CONSOLE = re.compile(r"^```console\n(.*?)^```", re.S | re.M)
-TIME = re.compile(r"\d{4}-\d\d-\d\d \d\d:\d\d:\d\d UTC")
 PYTHON = re.compile(r"^```python\n(.*?)^```\n\n```text\n(.*?)^```", re.S | re.M)
 
 
@@ -24,7 +23,6 @@ def test_examples_print_the_documented_output(page: str, tmp_path: Path) -> None
     text = (ROOT / page).read_text()
     blocks = CONSOLE.findall(text)
     last = max(number for number, block in enumerate(blocks) if "kvnode import" in block)
-    steps = re.split(r"^\$ ", "".join(blocks[: last + 1]), flags=re.M)[1:]
     shutil.copytree(ROOT / "examples", tmp_path / "examples")
     (tmp_path / ".venv").symlink_to(sys.prefix)
     with Node(tmp_path / "data") as node:
@@ -35,12 +33,7 @@ def test_examples_print_the_documented_output(page: str, tmp_path: Path) -> None
             return subprocess.run(words, cwd=tmp_path, env=os.environ | variables, text=True,
                                   stdout=subprocess.PIPE, stderr=subprocess.STDOUT, timeout=120)
 
-        for step in steps:
-            command, _, printed = step.partition("\n")
-            done = run("bash", "-c", command)
-            different = command.startswith("kvnode diff") and "||" not in command
-            assert TIME.sub("TIME", done.stdout) == TIME.sub("TIME", printed), command
-            assert done.returncode == different, command
+        check_console(blocks[: last + 1], run)
         for code, printed in PYTHON.findall(text):
             code = code.replace("127.0.0.1:2379", node.address)
             assert run(sys.executable, "-c", code).stdout == printed

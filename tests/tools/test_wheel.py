@@ -1,48 +1,90 @@
 """Tests the output of `make wheel` outside the repository.
 
-The wheel must run a node and a client in a clean environment, and the sdist must build.
+The wheel must work in a clean environment without a compiler, and the sdist must build.
 """
 
 from __future__ import annotations
 
 import os
+import re
+import shutil
 import subprocess
 import sys
 import tarfile
+import urllib.request
 import zipfile
+from http.cookiejar import CookieJar
 from pathlib import Path
 
 import pytest
 
+from kvnode import __version__
+from tests.support.node import Node
+from tests.support.pages import CONSOLE, check_console
 from tests.support.paths import ROOT
-from tests.support.process import Server, free_ports
+from tests.support.process import Server, free_base_port, free_ports
 
-CLIENT = """
-import sys
-import kvnode
-for endpoint in sys.argv[1:]:
-    with kvnode.connect(endpoint) as client:
-        client.put("from", "python")
-"""
+README = (ROOT / "README.md").read_text()
+PYTHON = re.compile(r"^```python\n(.*?)^```", re.S | re.M)
+BENCH = "bench put --rate 100 --duration 1s --report report.html"
+COMMANDS = {
+    "": ["put a 1", "get a -w json", "lock a -- ls", "member list", "endpoint status",
+         "snapshot save saved.db", "exec --prefix /none/ --allow-empty -- ls", "version"],
+    "backup": [
+        "backup --to plain", "backup list --from plain", "backup restore --from plain --data-dir r",
+        "backup verify --from archive --against $KVNODE_ENDPOINTS",
+        "history --archive archive --prefix /shop/", "export --archive archive --prefix /shop/"],
+    "bench": [BENCH],
+    "import": [
+        "validate examples/shop --schema <(echo {})", "import examples/shop --prefix /shop/",
+        "export --prefix /shop/ --format yaml", "history --prefix /shop/", "du",
+        "snapshot save saved.db", "du --snapshot saved.db"],
+    "render": ["render examples/shop/web.yml out --prefix /shop/"],
+    "server": ["completion bash", "snapshot save saved.db", "snapshot status saved.db",
+               "snapshot restore saved.db --data-dir r", "verify r", "conformance --help"],
+    "ui": [],
+}
+"""What must work with only this extra."""
+NEED_AN_EXTRA = {
+    "serve": "server", "completion bash": "server", "snapshot status saved.db": "server",
+    "config show --config-file examples/shop/web.yml": "server", "backup --to plain": "backup",
+    BENCH: "bench", "du": "import", "ui": "ui", COMMANDS["render"][0]: "render"}
 
 
 class Installed:
-    """A clean virtual environment outside the repository."""
+    """A clean environment with the wheel and the examples. Its PATH has no compiler."""
 
-    def __init__(self, folder: Path) -> None:
-        self.folder = folder
-        subprocess.run([sys.executable, "-m", "venv", folder / "env"], check=True)
-        self.env = {name: value for name, value in os.environ.items() if name != "PYTHONPATH"}
+    def __init__(self, folder: Path, dist: Path, extras: str) -> None:
+        self.folder, self.bin = folder, folder / ".venv" / "bin"
+        subprocess.run([sys.executable, "-m", "venv", "--without-pip", self.bin.parent], check=True)
+        for name in "bash", "ls", "tail":
+            (self.bin / name).symlink_to(shutil.which(name) or name)
+        self.env = {"PATH": str(self.bin), "PYTHONPATH": "", "LD_LIBRARY_PATH": ""}
+        (wheel,) = dist.glob("*.whl")
+        self.check(sys.executable, "-m", "pip", "--python", str(self.bin / "python"), "install",
+                   "--only-binary=:all:", "--no-compile", f"{wheel}[{extras}]".removesuffix("[]"))
+        shutil.copytree(ROOT / "examples", folder / "examples")
 
-    def run(self, command: str, *words: str) -> subprocess.CompletedProcess[str]:
-        """Runs a program that is installed in the environment."""
-        return subprocess.run([self.folder / "env" / "bin" / command, *words], cwd=self.folder,
-                              env=self.env, capture_output=True, text=True)
+    def run(self, *words: str) -> subprocess.CompletedProcess[str]:
+        return subprocess.run(words, cwd=self.folder, env=os.environ | self.env, text=True,
+                              stdout=subprocess.PIPE, stderr=subprocess.STDOUT, timeout=600)
 
-    def install(self, what: str) -> None:
-        """Installs a package with pip, using only binary wheels."""
-        done = self.run("pip", "install", "-q", "--only-binary=:all:", what)
-        assert done.returncode == 0, done.stderr
+    def check(self, *words: str) -> str:
+        done = self.run(*words)
+        assert done.returncode == 0, f"{words}\n{done.stdout}"
+        return done.stdout
+
+    def start(self, ready: str, *words: str) -> Server:
+        """Returns a `kvnode` command, which has started once it has printed `ready`."""
+        return Server([str(self.bin / "kvnode"), *words], lambda line: ready in line, self.env)
+
+    def check_ui(self) -> None:
+        with self.start("The console is at", "ui", "--no-browser") as console:
+            url = console.tail[-1].split()[-1]
+            browser = urllib.request.build_opener(
+                urllib.request.ProxyHandler({}), urllib.request.HTTPCookieProcessor(CookieJar()))
+            with browser.open(url, timeout=60) as page:
+                assert page.read() == (ROOT / "kvnode/console/static/index.html").read_bytes()
 
 
 @pytest.fixture(scope="module")
@@ -54,37 +96,75 @@ def dist(tmp_path_factory: pytest.TempPathFactory) -> Path:
     return folder
 
 
-@pytest.mark.slow(seconds=180)
-def test_wheel_provides_server_and_client(dist: Path, tmp_path: Path) -> None:
-    (made,) = dist.glob("kvnode-*-manylinux*.whl")
-    with zipfile.ZipFile(made) as archive:
-        assert [name for name in archive.namelist() if not name.startswith("kvnode")] == []
-    installed = Installed(tmp_path)
-    installed.install(str(made))
-    alone = installed.run("pip", "list", "--format=freeze").stdout.split()
-    names = {line.partition("=")[0] for line in alone}
-    assert names <= {"kvnode", "dnspython", "pyzmq", "pip", "setuptools"}
-    said = installed.run("kvnode", "serve")
-    assert said.returncode == 1
-    assert "pip install 'kvnode[server]'" in said.stderr
+def files_in(*folders: str) -> set[str]:
+    """Returns the files in these folders of the repository, except compiled ones."""
+    return {str(path.relative_to(ROOT)) for folder in folders for path in (ROOT / folder).rglob("*")
+            if path.is_file() and path.suffix not in (".so", ".pyc")}
 
-    installed.install(f"{made}[server]")
+
+@pytest.mark.slow(seconds=90)
+def test_the_wheel_has_every_file(dist: Path) -> None:
+    (wheel,) = dist.glob(f"kvnode-{__version__}-*-manylinux*.whl")
+    with zipfile.ZipFile(wheel) as archive:
+        names = {re.sub(r"\.cpython-.*\.so$", ".pyx", name) for name in archive.namelist()
+                 if not name.endswith("/")}
+    info = f"kvnode-{__version__}.dist-info/"
+    assert {name for name in names if not name.startswith((info, "kvnode.libs/"))} == {
+        name for name in files_in("kvnode") if not name.endswith((".pxd", ".h"))}
+    bundled = re.findall(r"kvnode\.libs/lib(\w+)-", " ".join(names))
+    assert sorted(bundled) == ["lmdb", "nghttp2"]
+    assert {f"{info}licenses/licenses/{name}.txt" for name in bundled} <= names
+    assert f"{info}licenses/LICENSE" in names
+
+
+@pytest.mark.slow(seconds=180)
+def test_the_examples_of_the_readme_run(dist: Path, tmp_path: Path) -> None:
+    installed = Installed(tmp_path, dist, re.findall(r"pip install .*\[(.*)\]", README)[-1])
     port, zmq_port, peer_port = free_ports(3)
-    node = Server(
-        [
-            str(tmp_path / "env/bin/kvnode"), "serve", "--data-dir", str(tmp_path / "data"),
-            "--listen-client-urls", f"http://127.0.0.1:{port}",
-            "--listen-zmq-urls", f"tcp://127.0.0.1:{zmq_port}",
-            "--listen-peer-urls", f"http://127.0.0.1:{peer_port}",
-        ],
-        lambda line: '"msg":"ready"' in line, {"PYTHONPATH": ""},
-    )
-    with node:
-        endpoint = f"tcp://127.0.0.1:{zmq_port}"
-        done = installed.run("python", "-c", CLIENT, endpoint, f"http://127.0.0.1:{port}")
-        assert done.returncode == 0, done.stderr
-        got = installed.run("kvnode", "--endpoints", endpoint, "get", "from")
-        assert got.stdout == "from\npython\n", got.stderr
+    installed.env["KVNODE_ENDPOINTS"] = address = f"127.0.0.1:{port}"
+    with installed.start(
+        '"msg":"ready"', "serve", f"--data-dir={tmp_path / 'data'}",
+        f"--listen-client-urls=http://{address}", f"--listen-zmq-urls=tcp://127.0.0.1:{zmq_port}",
+        f"--listen-peer-urls=http://127.0.0.1:{peer_port}",
+    ) as node:
+        assert CONSOLE.findall(README) and PYTHON.findall(README)
+        check_console(CONSOLE.findall(README), installed.run)
+        for code in PYTHON.findall(README):
+            installed.check("python", "-c", code.replace("127.0.0.1:2379", address))
+        installed.check("kvnode", *BENCH.split())
+        installed.check_ui()
+        native = f"--endpoints=tcp://127.0.0.1:{zmq_port}"
+        assert installed.check("kvnode", native, "get", "/report") == "/report\ndone\n"
+        maps = "".join(Path(f"/proc/{pid}/maps").read_text() for pid in node.pids())
+        assert {Path(path).parent.name for path in re.findall(r"/\S*/lib(?:lmdb|nghttp2)\S*", maps)
+                } == {"kvnode.libs"}
+    base = free_base_port(34)
+    with installed.start("ready: ", "dev", "--nodes=3", f"--base-port={base}",
+                         f"--data-dir={tmp_path / 'dev'}"):
+        installed.env["KVNODE_ENDPOINTS"] = f"127.0.0.1:{base}"
+        assert installed.check("kvnode", "endpoint", "health", "--cluster").count("is healthy") == 3
+
+
+@pytest.mark.slow(seconds=120)
+@pytest.mark.parametrize("extra", COMMANDS)
+def test_each_extra_is_enough_for_its_commands(dist: Path, tmp_path: Path, extra: str) -> None:
+    installed = Installed(tmp_path, dist, extra)
+    with Node(tmp_path / "data") as node:
+        installed.env["KVNODE_ENDPOINTS"] = node.address
+        installed.check("kvnode", "put", "/shop/a", "1")
+        if extra == "backup":
+            with installed.start("is verified", "backup", "--follow", f"--to={tmp_path}/archive"):
+                pass
+        for command in COMMANDS[extra]:
+            installed.check("bash", "-c", f"kvnode {command}")
+        if extra == "ui":
+            installed.check_ui()
+    if not extra:
+        packages = {path.name.partition("-")[0] for path in tmp_path.glob(".venv/**/*.dist-info")}
+        assert packages == {"kvnode", "dnspython", "pyzmq"}
+        for command, needed in NEED_AN_EXTRA.items():
+            done = installed.run("kvnode", *command.split())
+            assert done.returncode == 1 and f"pip install 'kvnode[{needed}]'" in done.stdout, done
 
 
 @pytest.mark.slow(seconds=180)
@@ -93,9 +173,7 @@ def test_source_distribution_builds(dist: Path, tmp_path: Path) -> None:
     (packed,) = dist.glob("kvnode-*.tar.gz")
     with tarfile.open(packed) as archive:
         names = {name.partition("/")[2] for name in archive.getnames()}
-    for pattern in ("*.pyx", "*.pxd", "*.h", "*.proto", "*.pyi", "*.py"):
-        here = {str(path.relative_to(ROOT)) for path in (ROOT / "kvnode").rglob(pattern)}
-        assert here <= names, sorted(here - names)
+    assert files_in("kvnode", "licenses", "examples") - names == set()
     subprocess.run(
         [sys.executable, "-m", "pip", "wheel", "-q", "--no-deps", "--no-build-isolation",
          "-w", tmp_path, packed],
