@@ -21,10 +21,12 @@ from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from itertools import accumulate
 
+from kvnode import __version__
 from kvnode._core.shared import metrics
 from kvnode._core.shared.meters import CONSENSUS, GATEWAY, Histogram, Meter, Metric, Region
 from kvnode.api.node import Facts
 from kvnode.api.service import RPCS
+from kvnode.base import versions
 from kvnode.base.processes import Use
 from kvnode.base.versions import ETCD_CLUSTER_VERSION, ETCD_VERSION
 
@@ -124,6 +126,8 @@ def _member(page: Page, readings: Readings) -> None:
     version = (facts.downgrade or ETCD_CLUSTER_VERSION).rpartition(".")[0]
     add(metrics.CLUSTER_VERSION, 1, cluster_version=version)
     add(metrics.SERVER_VERSION, 1, server_version=ETCD_VERSION)
+    add(metrics.OWN_VERSION, 1, version=__version__, newest_format=str(versions.FORMAT))
+    add(metrics.FORMAT_IN_FORCE, facts.format)
     add(metrics.SERVER_ID, 1, server_id=local)
     add(metrics.HAS_LEADER, facts.leader != 0)
     add(metrics.IS_LEADER, facts.leader == readings.member_id)

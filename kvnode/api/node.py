@@ -8,9 +8,10 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
-from typing import NamedTuple, Protocol
+from typing import Any, NamedTuple, Protocol
 
 from kvnode.base.sources import Peer
+from kvnode.base.versions import FORMAT_FIRST
 from kvnode.net.members import Member, MemberOp
 from kvnode.proto import auth_pb2 as authpb
 from kvnode.proto import rpc_pb2 as rpcpb
@@ -18,8 +19,8 @@ from kvnode.proto import rpc_pb2 as rpcpb
 Done = Callable[[int, bytes], None]
 """done(code, body): a `Code`, and either the encoded response or the detail of the error."""
 
-Changed = Callable[[int, int], None]
-"""done(code, member id): the outcome of a membership change."""
+Changed = Callable[[int, Any], None]
+"""done(code, result) after a membership change: the member's id, or the detail of an error."""
 
 
 class HashOfKeys(NamedTuple):
@@ -85,6 +86,8 @@ class Facts:
     """The version that the cluster is downgraded to, if any."""
     backup: int = 0
     """The Unix time of the cluster's last backup, or 0 if none is known."""
+    format: int = FORMAT_FIRST
+    """The format in force."""
     quarantined_peers: frozenset[int] = frozenset()
     """Other members whose CORRUPT alarm does not affect this member's health."""
     silences: Mapping[str, float] = field(default_factory=dict)

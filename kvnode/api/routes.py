@@ -10,7 +10,7 @@ from collections.abc import Callable
 from functools import partial
 
 from kvnode._core.http2.python_calls import PythonStreams
-from kvnode.api import auth, cluster, history, locks, maintenance, reflection
+from kvnode.api import auth, cluster, history, locks, maintenance, reflection, upgrade
 from kvnode.api.calls import Handler, Reply, serve
 from kvnode.api.errors import Refused
 from kvnode.api.grpc_health import Health
@@ -31,6 +31,8 @@ HANDLERS: dict[int, Handler] = {
     Kind.DOWNGRADE: maintenance.downgrade,
     Kind.RECORD_BACKUP: maintenance.record_backup,
     Kind.REVISION_AT: history.revision_at,
+    Kind.UPGRADE_STATUS: upgrade.status,
+    Kind.UPGRADE_FINISH: upgrade.finish,
     Kind.MEMBER_LIST: cluster.member_list,
     Kind.MEMBER_ADD: cluster.member_add,
     Kind.MEMBER_REMOVE: cluster.member_remove,

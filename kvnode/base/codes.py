@@ -117,6 +117,8 @@ class Kind(IntEnum):
     RECORD_BACKUP = 65, Request("/kvnodepb.Backups/Record", Need.ROOT)
     HASH = 66, Request(_ETCD + "Maintenance/Hash", Need.ROOT, repeats=True)
     REVISION_AT = 67, Request("/kvnodepb.History/RevisionAt", Need.USER, repeats=True)
+    UPGRADE_STATUS = 68, Request("/kvnodepb.Upgrade/Status", Need.USER, repeats=True)
+    UPGRADE_FINISH = 69, Request("/kvnodepb.Upgrade/Finish", Need.ROOT)
 
 
 REQUESTS: dict[int, Request] = {kind: kind.request for kind in Kind}
@@ -259,6 +261,8 @@ class Code(IntEnum):
         "kvnode: time_ms is not allowed together with a revision, or in a transaction")
     MESSAGE_TOO_LONG = 71, Grpc.INVALID_ARGUMENT, (
         "kvnode: the message is longer than 1,024 bytes: shorten it")
+    NOT_UPGRADED = 72, Grpc.FAILED_PRECONDITION, (
+        "kvnode: the upgrade can't be finished until every member runs the new version")
 
 
 STATUS = {code: code.status for code in Code}
@@ -277,10 +281,12 @@ NEAREST = {
 
 def code_of(status: int, text: str) -> tuple[Code, str]:
     """Returns the code for a gRPC status and text, plus the text if the code does not imply it."""
-    code = _BY_STATUS.get((Grpc(status), text))
-    if code is None:
-        return NEAREST.get(Grpc(status), Code.MALFORMED), text
-    return code, ""
+    if (code := _BY_STATUS.get((Grpc(status), text))) is not None:
+        return code, ""
+    for (known, start), code in _BY_STATUS.items():
+        if known == status and text.startswith(f"{start}: "):
+            return code, text.removeprefix(f"{start}: ")
+    return NEAREST.get(Grpc(status), Code.MALFORMED), text
 
 
 AGAIN = frozenset({

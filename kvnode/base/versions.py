@@ -1,11 +1,16 @@
-"""The versions that kvnode reports to etcd's clients, and the format version that members exchange.
+"""The versions that kvnode reports to etcd's clients, and the formats of a cluster's data.
 
 etcd's clients enable features by version. For example, Kubernetes checks `Status.version` before it
 uses progress requests. So kvnode reports the etcd release whose API it implements. Its own version,
 `kvnode.__version__`, appears in the banner, the log, `--version` and the native protocol.
+
+One format is in force for a whole cluster, and all members write it, whatever their version. The
+member table stores it. Only `kvnode upgrade finish` raises it (server/consensus/upgrade).
 """
 
 from __future__ import annotations
+
+from kvnode.base.errors import NewerFormatError
 
 ETCD_VERSION = "3.7.1"
 """Reported in Status.version, in `etcdserver` of /version, and by `kvnode --version`."""
@@ -20,8 +25,13 @@ API_VERSION = "3.7"
 """The API version as etcdctl prints it."""
 
 FORMAT = 2
-"""The newest format of log entries, and of frames between members, that this kvnode reads. It
-writes the format that every member reads (`state/members`)."""
+"""The newest format that this kvnode reads and writes. CONTRIBUTING.md says how to add one."""
 
-FRAME_FORMAT_MIN = 2
-"""The oldest format of frames. A member that reads only format 1 would skip entries with stamps."""
+FORMAT_FIRST = 2
+"""The format of the first release. A member writes it until it knows the format in force."""
+
+
+def check_format(what: str, format: int) -> None:
+    """Raises NewerFormatError if this kvnode can't read `what`, which has this format."""
+    if format > FORMAT:
+        raise NewerFormatError(what, format, FORMAT)

@@ -24,6 +24,7 @@ _NAMES = {
     "DowngradeInfo": {"target_version": "targetVersion"},
     "Member": {"id": "ID", "peer_urls": "peerURLs", "client_urls": "clientURLs",
                "is_learner": "isLearner", "zmq_urls": "zmqURLs"},
+    "MemberVersion": {"id": "ID"},
     "Permission": {"type": "permType"},
     "RoleResult": {"permissions": "perm"},
     "StatusResult": {
@@ -56,8 +57,7 @@ def show(name: str, response: results.Result, as_hex: bool) -> None:
     if name == "protobuf":
         sys.stdout.buffer.write(encode(response))
     elif name == "json":
-        has_members = isinstance(response, (results.MembersResult, results.MemberAddResult))
-        print_json(plain(response, as_hex and has_members))
+        print_json(plain(response, as_hex and hasattr(response, "members")))
     else:
         _show_fields(response, as_hex)
 

@@ -65,6 +65,7 @@ COMMANDS = {
     "status": ("Cluster", "endpoint", "status", "Prints the status of each endpoint"),
     "alarm": ("Cluster", "alarm", "alarm", "Lists and disarms alarms"),
     "defrag": ("Cluster", "maintenance", "defrag", "Defragments the storage of the members"),
+    "upgrade": ("Cluster", "upgrade", "upgrade", "Shows the members' versions, finishes upgrades"),
     "downgrade": ("Cluster", "alarm", "downgrade", "Validates, starts and cancels a downgrade"),
     "move-leader": ("Cluster", "member", "move_leader", "Transfers leadership to another member"),
     "snapshot": ("Cluster", "snapshot", "snapshot", "Saves, inspects and restores etcd snapshots"),

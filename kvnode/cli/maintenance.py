@@ -150,9 +150,11 @@ def _existing(args: Args) -> Path:
     if not path.is_dir():
         what = "is not a directory" if path.exists() else "does not exist"
         raise Fault(f"{directory} {what}", EXIT_ARGS, "give a node's data directory")
-    from kvnode.server.data_directory import refuse_etcd_dir
+    from kvnode.server.data_directory import refuse_etcd_dir, refuse_newer_format
+    from kvnode.server.process import Layout
 
     refuse_etcd_dir(directory)
+    refuse_newer_format(Layout(directory, ""))
     return path
 
 

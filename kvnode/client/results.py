@@ -354,6 +354,28 @@ class HashKVResult(Response):
     hash_revision: int
 
 
+class MemberVersion(Result):
+    """What a member reported when it last ran. `version` is empty if it has never started."""
+
+    id: Unsigned
+    name: str
+    version: str
+    newest_format: Unsigned
+
+
+class UpgradeStatusResult(Response):
+    """The format that the cluster writes, and the version of each member."""
+
+    format_in_force: Unsigned
+    members: list[MemberVersion]
+
+
+class UpgradeFinishResult(Response):
+    """The format that the cluster writes from now on."""
+
+    format_in_force: Unsigned
+
+
 class DowngradeResult(Response):
     """`version` is the cluster's version."""
 
@@ -434,7 +456,8 @@ RESULTS: dict[int, type[Response]] = {
     Kind.HASH_KV: HashKVResult, Kind.SNAPSHOT: SnapshotPart, Kind.AUTH_STATUS: AuthStatusResult,
     Kind.AUTHENTICATE: AuthenticateResult, Kind.USER_GET: UserResult, Kind.USER_LIST: UsersResult,
     Kind.ROLE_GET: RoleResult, Kind.ROLE_LIST: RolesResult, Kind.END_SESSIONS: EndSessionsResult,
-    Kind.REVISION_AT: RevisionAtResult,
+    Kind.REVISION_AT: RevisionAtResult, Kind.UPGRADE_STATUS: UpgradeStatusResult,
+    Kind.UPGRADE_FINISH: UpgradeFinishResult,
     **dict.fromkeys((
         Kind.AUTH_ENABLE, Kind.AUTH_DISABLE, Kind.USER_ADD, Kind.USER_DELETE,
         Kind.USER_CHANGE_PASSWORD, Kind.USER_GRANT_ROLE, Kind.USER_REVOKE_ROLE, Kind.ROLE_ADD,

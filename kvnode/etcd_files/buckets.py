@@ -37,7 +37,12 @@ from kvnode._core.storage.lmdb_store import LmdbStore
 from kvnode._core.storage.store_txn import TREE_AUTH, TREE_META, ReadTxn, WriteTxn
 from kvnode.base.errors import CallerError, CorruptionError
 from kvnode.base.limits import NAME_BYTES_MAX, RESTORED_COUNTER_MAX
-from kvnode.base.versions import ETCD_CLUSTER_VERSION, ETCD_STORAGE_VERSION
+from kvnode.base.versions import (
+    ETCD_CLUSTER_VERSION,
+    ETCD_STORAGE_VERSION,
+    FORMAT_FIRST,
+    check_format,
+)
 from kvnode.net.members import Member, decode_members, decode_table
 from kvnode.proto import auth_pb2 as authpb
 from kvnode.proto import rpc_pb2 as rpcpb
@@ -48,6 +53,7 @@ _TWO = struct.Struct("<QQ")
 _FOUR = struct.Struct("<QQQQ")
 _AT_LIMIT = 1 << 63
 _USER_NUMBER_MAX = 1 << 24      # _core/auth/grants has an array that is indexed by these numbers
+_FORMAT = b"kvnodeFormat"       # in the bucket meta, unless it is the first; etcd ignores it
 _NEWEST = tuple(map(int, ETCD_STORAGE_VERSION.split(".")[:2]))
 
 
@@ -81,6 +87,8 @@ def small_buckets(txn: ReadTxn, founders: Iterable[Member]) -> dict[bytes, dict[
         b"confState": _json({"voters": voters, **learners, "auto_leave": False}),
         b"storageVersion": ETCD_STORAGE_VERSION.encode(),
     }
+    if (format := decode_table(table).format) > FORMAT_FIRST:
+        meta[_FORMAT] = _u64(format)
     if compacted:
         # Without finishedCompactRev, etcd repeats the compaction when it starts.
         meta[b"scheduledCompactRev"] = _revision(compacted)
@@ -146,7 +154,7 @@ class Heads:
 
 
 def read_heads(file: BoltReader) -> Heads:
-    """Reads the meta bucket. Errors: CorruptionError, or CallerError if a newer etcd wrote it."""
+    """Reads the meta bucket. Errors: CorruptionError, or CallerError if it is too new."""
     meta = file.entries(b"meta")
     if b"key" not in file.buckets or not meta:
         raise CorruptionError("the database lacks etcd's key or meta bucket", file.path)
@@ -160,6 +168,7 @@ def read_heads(file: BoltReader) -> Heads:
             f"{file.path}: etcd {version} wrote it, but this kvnode only reads databases up to "
             f"version {ETCD_STORAGE_VERSION}; use a newer kvnode"
         )
+    check_format(file.path, int.from_bytes(meta.get(_FORMAT, b"")[:8], "big"))
     scheduled = int.from_bytes(meta.get(b"scheduledCompactRev", b"")[:8], "big")
     finished = int.from_bytes(meta.get(b"finishedCompactRev", b"")[:8], "big")
     compacted = max(scheduled, finished)

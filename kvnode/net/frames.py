@@ -276,7 +276,8 @@ class ChangeMember(Payload, layout="QQQ*"):
         row = self.row
         if self.op not in list(MemberOp):
             raise DecodeError(f"ChangeMember has the unknown operation {self.op}")
-        if self.op in (MemberOp.REMOVE, MemberOp.PROMOTE, MemberOp.MOVE_LEADER):
+        if self.op in (MemberOp.REMOVE, MemberOp.PROMOTE, MemberOp.MOVE_LEADER,
+                       MemberOp.FINISH_UPGRADE):
             return
         if row is None or row.id != self.member:
             raise DecodeError("ChangeMember does not describe its member")
@@ -284,13 +285,14 @@ class ChangeMember(Payload, layout="QQQ*"):
             raise DecodeError("ChangeMember has a malformed version")
 
 
-class MemberChanged(Payload, layout="QQQQ"):
+class MemberChanged(Payload, layout="QQQQ*"):
     """The outcome of a ChangeMember."""
 
     token: int
     code: int
     index: int = 0      # the leader has applied it
     member: int = 0
+    detail: bytes = b""     # of a refusal, as text
 
     def check(self) -> None:
         if self.code not in list(Code):

@@ -6,7 +6,7 @@ supervisor start without the protobuf library:
 
     1  repeated etcdserverpb.Member, with kvnode's own fields from number 1000 on
     2  repeated id of a removed member
-    3  the newest format that all members can read (base/versions)
+    3  the format in force (base/versions); absent until a new cluster has chosen it
     4  the target version of a downgrade
     5  the time of the last backup
     6  only in requests and changes: who asked for it (base/authors); absent if a node did
@@ -31,7 +31,7 @@ from kvnode.base.limits import NAME_BYTES_MAX
 from kvnode.base.protobuf_wire import encode_fields
 
 _MEMBERS, _REMOVED, _FORMAT, _DOWNGRADE, _BACKUP, _AUTHOR = 1, 2, 3, 4, 5, 6
-_MEMBER_FIELDS = (1, 2, 3, 4, 5, 1000, 1001, 1002, 1003, 1004)      # in the order of `Member`
+_MEMBER_FIELDS = (1, 2, 3, 4, 5, 1000, 1001, 1002, 1003, 1004, 1005)    # in the order of `Member`
 
 
 class MemberOp(IntEnum):
@@ -44,6 +44,7 @@ class MemberOp(IntEnum):
     PUBLISH = 5          # a member reports its name, client URLs, incarnation or a backup
     MOVE_LEADER = 6
     DOWNGRADE = 7        # the member's name holds the target version; an empty name cancels
+    FINISH_UPGRADE = 8
 
 
 class Member(NamedTuple):
@@ -59,6 +60,7 @@ class Member(NamedTuple):
     starts: int = 0         # its last known incarnation (net/peer_frames)
     format: int = 0         # the newest format that it can read
     backup: int = 0         # only in changes: the new value of the table's `backup`
+    version: str = ""       # of its kvnode
 
 
 class Table(NamedTuple):
@@ -66,19 +68,19 @@ class Table(NamedTuple):
 
     members: list[Member]
     removed: frozenset[int]
-    format: int
+    format: int             # 0 if the field is absent
     downgrade: str | None   # None if the field is absent; "" cancels a downgrade
     backup: int             # seconds since 1970, or 0 if no backup is known
 
 
 def encode_members(
-    members: Iterable[Member], removed: Iterable[int] = (), format: int = 1,
+    members: Iterable[Member], removed: Iterable[int] = (), format: int = 0,
     downgrade: str | None = None, backup: int = 0,
 ) -> bytes:
     """Encodes a member table."""
     fields: list[tuple[int, Any]] = [(_MEMBERS, _encode_member(row)) for row in sorted(members)]
     fields += [(_REMOVED, member) for member in sorted(removed)]
-    if format > 1:
+    if format:
         fields.append((_FORMAT, format))
     if downgrade is not None:
         fields.append((_DOWNGRADE, downgrade))
@@ -97,7 +99,7 @@ def decode_table(data: bytes) -> Table:
     return Table(
         [_decode_member(row) for row in values(_MEMBERS, bytes)],
         frozenset(values(_REMOVED, int)),
-        next(values(_FORMAT, int), 0) or 1,
+        next(values(_FORMAT, int), 0),
         next((text.decode("ascii", "replace") for text in values(_DOWNGRADE, bytes)), None),
         next(values(_BACKUP, int), 0),
     )

@@ -24,6 +24,9 @@ Payloads:
     DISK_FULL        DiskFull. It is repeated for as long as the sender's disk is full.
     STARTED          Started, until the receiver has recorded it (server/consensus/starts)
     START_ACCEPTED   StartAccepted
+    OLD_VERSION      text. The receiver can't read the format in force.
+    RECORD_FORMAT    RecordFormat, from the leader (server/consensus/upgrade)
+    FORMAT_RECORDED  the same RecordFormat, in response
 """
 
 from __future__ import annotations
@@ -67,6 +70,9 @@ class PeerFrame(IntEnum):
     DISK_FULL = 32
     STARTED = 33
     START_ACCEPTED = 34
+    OLD_VERSION = 35
+    RECORD_FORMAT = 36
+    FORMAT_RECORDED = 37
 
 
 class ChunkState(IntEnum):
@@ -123,6 +129,14 @@ class StartAccepted(Payload, layout="QB"):
 
     incarnation: int
     recorded: int
+
+
+class RecordFormat(Payload, layout="QQB"):
+    """Asks a member to record the format of its data directory."""
+
+    term: int
+    round: int          # with the term, it identifies the request
+    format: int
 
 
 class Chunk(Payload, layout="QQQQQQI*"):

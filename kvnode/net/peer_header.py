@@ -8,14 +8,15 @@ format it can't read.
     0  char[4] "KVP1"
     4  u8   the format that the receiver must be able to read (base/versions), at least 2
     5  u8   kind
-    6  u16  zero
+    6  u8   the newest format that the sender can read
+    7  u8   zero
     8  u64  cluster id
    16  u64  sender's member id, or 0 if it is not a member yet
    24  u64  receiver's member id, or 0 for any member
    32  u64  sender's incarnation. The upper half counts the starts of its data directory, and the
             lower half is a random number chosen at this start.
 
-Worked example, kind 4 without sender or receiver in cluster 1: `4b565031 02 04 0000`, then 1, 0, 0
+Worked example, kind 4 without sender or receiver in cluster 1: `4b565031 02 04 02 00`, then 1, 0, 0
 and the incarnation as little-endian u64.
 """
 
@@ -28,7 +29,7 @@ from kvnode.base import versions
 from kvnode.base.errors import DecodeError
 
 MAGIC = b"KVP1"
-_HEADER = struct.Struct("<4sBBHQQQQ")
+_HEADER = struct.Struct("<4sBBBBQQQQ")
 HEADER_BYTES = _HEADER.size
 
 
@@ -39,6 +40,7 @@ class Incoming(NamedTuple):
     kind: int
     payload: bytes
     route: bytes          # identifies the connection, for `PeerSockets.reply`
+    sender_format: int = versions.FORMAT
 
 
 class Header(NamedTuple):
@@ -49,26 +51,27 @@ class Header(NamedTuple):
     sender: int
     target: int
     incarnation: int
+    sender_format: int = versions.FORMAT    # of a received header
 
-    def encode(self, format: int = 1) -> bytes:
+    def encode(self, format: int = versions.FORMAT_FIRST) -> bytes:
         """Encodes the header. The receiver must be able to read `format` (base/versions)."""
-        return _HEADER.pack(MAGIC, max(format, versions.FRAME_FORMAT_MIN), self.kind, 0, *self[1:])
+        return _HEADER.pack(MAGIC, format, self.kind, versions.FORMAT, 0, *self[1:5])
 
 
 def decode_header(data: bytes) -> Header:
     """Decodes a header. Raises DecodeError if it is malformed or has another format."""
     if len(data) != HEADER_BYTES or data[:4] != MAGIC:
         raise DecodeError("not a frame of a kvnode member")
-    _, format, kind, zero, *ids = _HEADER.unpack(data)
+    _, format, kind, sender_format, zero, *ids = _HEADER.unpack(data)
     if format > versions.FORMAT:
         raise DecodeError(f"a frame of format {format}, this member reads formats up to "
                           f"{versions.FORMAT}")
-    if format < versions.FRAME_FORMAT_MIN:
+    if format < versions.FORMAT_FIRST:
         raise DecodeError(f"a frame of format {format}, this member reads formats from "
-                          f"{versions.FRAME_FORMAT_MIN} on")
-    if zero:
+                          f"{versions.FORMAT_FIRST} on")
+    if zero or sender_format < format:
         raise DecodeError("a frame with a malformed header")
-    return Header(kind, *ids)
+    return Header._make((kind, *ids, sender_format))
 
 
 def split_reply(data: bytes) -> list[bytes]:
@@ -80,4 +83,4 @@ def sender_of(data: bytes) -> int:
     """Returns the sender in a header of any format, or 0 if `data` is not a header."""
     if len(data) < HEADER_BYTES or data[:4] != MAGIC:
         return 0
-    return int(_HEADER.unpack_from(data)[5])
+    return int(_HEADER.unpack_from(data)[6])

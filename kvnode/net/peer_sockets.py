@@ -237,7 +237,6 @@ class PeerSockets(SocketSet):
         self._missed_pings: dict[int, int] = {}             # of the newcomers
         self._logged: set[str] = set()
         self._senders = Senders(cluster, member)
-        self._format = 1
         self._router = self._context.socket(zmq.ROUTER)
         _set_common(self._router)
         self._router.setsockopt(zmq.SNDHWM, QUEUE_REPLIES)
@@ -317,10 +316,10 @@ class PeerSockets(SocketSet):
 
     def set_known(self, removed: frozenset[int], starts: Mapping[int, int], format: int) -> None:
         """Sets the ids of removed members, each member's last known incarnation, and the format
-        that all members can read."""
+        in force."""
         self.accepted.clear()
         self._headers.clear()
-        self._format = format
+        self._senders.format = format
         self._senders.removed = removed
         self._senders.starts = starts
         if not removed.isdisjoint(self._newcomers):
@@ -338,7 +337,7 @@ class PeerSockets(SocketSet):
             return False
         if (header := self._headers.get((member, kind))) is None:
             fields = Header(kind, self.cluster, self.member, member, self.incarnation)
-            header = self._headers[member, kind] = fields.encode(self._format)
+            header = self._headers[member, kind] = fields.encode(self._senders.format)
         io = peer.urgent if urgent else peer.bulk
         if len(payload) < PART_BYTES:
             queued = io.send(header, payload)
@@ -425,7 +424,8 @@ class PeerSockets(SocketSet):
             header = self.accepted.get(parts[0]) if len(parts) == 2 else None
             if header is None and (header := self._check(route, parts)) is None:
                 continue
-            frames.append(Incoming(header.sender, header.kind, parts[1], route))
+            frames.append(
+                Incoming(header.sender, header.kind, parts[1], route, header.sender_format))
             if (peer := self._peers.get(header.sender)) is not None:
                 metrics.PEER_RECEIVED_BYTES.add(len(parts[0]) + len(parts[1]), peer.series)
         if self.woken:

@@ -1,8 +1,9 @@
 """Decides from a frame's header whether a member accepts it. The simulator uses it too.
 
 A frame is refused if it is from another cluster, for another member, or in another format. Its
-sender receives REFUSED with the reason. A member that was removed, or that runs on an older copy of
-its data directory, receives REMOVED or OLD_COPY and exits.
+sender receives REFUSED with the reason. A member that was removed, runs on an older copy of its
+data directory, or can't read the format in force receives REMOVED, OLD_COPY or OLD_VERSION and
+exits.
 """
 
 from __future__ import annotations
@@ -11,11 +12,13 @@ from collections.abc import Collection, Mapping
 from typing import NamedTuple
 
 from kvnode._core.shared import metrics
-from kvnode.base.errors import DecodeError
+from kvnode.base.errors import DecodeError, NewerFormatError
+from kvnode.base.versions import FORMAT_FIRST
 from kvnode.net.peer_frames import PeerFrame, is_older_copy, starts_of
 from kvnode.net.peer_header import Header, decode_header, sender_of
 
-ALLOWED_AFTER_REMOVAL = (PeerFrame.REMOVED, PeerFrame.OLD_COPY, PeerFrame.MEMBER_RESPONSE)
+ALLOWED_AFTER_REMOVAL = (
+    PeerFrame.REMOVED, PeerFrame.OLD_COPY, PeerFrame.OLD_VERSION, PeerFrame.MEMBER_RESPONSE)
 """A leader that has removed itself must still respond to that request."""
 
 WAS_REMOVED = "the member has been permanently removed from the cluster"
@@ -49,6 +52,7 @@ class Senders:
         self.member = member
         self.removed: Collection[int] = frozenset()    # ids of former members
         self.starts: Mapping[int, int] = {}            # each member's last known incarnation
+        self.format = FORMAT_FIRST                     # in force
 
     def check(self, head: bytes) -> Header | Refusal:
         """Returns the decoded header if the frame is accepted, or else the refusal."""
@@ -72,10 +76,13 @@ class Senders:
         return self.fatal_refusal(header) or header
 
     def fatal_refusal(self, header: Header) -> Refusal | None:
-        """Returns a refusal that makes the sender exit if it was removed or is an older copy."""
+        """Returns a refusal that makes the sender exit, if there is a reason for one."""
         sender = header.sender
         if sender in self.removed:
             return Refusal(sender, WAS_REMOVED, PeerFrame.REMOVED)
+        if header.sender_format < self.format:
+            error = NewerFormatError("the cluster", self.format, header.sender_format)
+            return Refusal(sender, str(error), PeerFrame.OLD_VERSION)
         known = self.starts.get(sender, 0)
         if not is_older_copy(header.incarnation, known):
             return None

@@ -53,6 +53,7 @@ from kvnode.server.discovery import members_of
 from kvnode.server.identity import (
     Identity,
     View,
+    adopt_format,
     create_identity,
     fetch_views,
     found_cluster,
@@ -179,6 +180,7 @@ def found(config: Config, layout: Layout, views: Iterable[View]) -> Identity:
             raise refusal
         if has_started(view.table, identity.member):
             raise refusal
+        adopt_format(layout, view.table)
     if not founding_record.claim_cluster(configmap, identity.cluster):
         raise refusal       # For example, --initial-cluster has grown.
     log.info(f"this member is a founder of the new cluster {identity.cluster:x}")
@@ -214,6 +216,7 @@ def join(config: Config, layout: Layout, views: Iterable[View]) -> Identity:
 
 
 def _join_through(config: Config, layout: Layout, view: View) -> Identity:
+    adopt_format(layout, view.table)
     own = Member(random_u64() >> 1 or 1, "", tuple(sorted(config.initial_advertise_peer_urls)))
     former = view.table.holder_of(own.peer_urls)
     if former is not None:

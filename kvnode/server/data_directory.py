@@ -8,6 +8,9 @@ Invariants:
   2. The link changes only to a directory that has this member's log.
   3. Two nodes never use one log, even if a data directory was copied with its link.
   4. A given folder may be a mount point, so it is never renamed or replaced.
+  5. Nothing is written into a directory whose format is too new. The file `DATA/member/format` has
+     that number, from before the directory gets any data of that format. Without the file, the
+     format is the first.
 """
 
 from __future__ import annotations
@@ -17,9 +20,12 @@ import fcntl
 import logging
 import os
 from glob import glob
+from pathlib import Path
 
 from kvnode.base.errors import ConfigError, DiskError
+from kvnode.base.versions import FORMAT_FIRST, check_format
 from kvnode.server.process import Layout
+from kvnode.storage.files import read_numbers, write_durably
 from kvnode.storage.log.log import Log
 from kvnode.storage.log.recover import log_owner
 from kvnode.storage.real_disk import RealDisk
@@ -88,6 +94,7 @@ def open_data_dir(path: str) -> int:
         # Root could write into another user's member, which that user could then no longer open.
         if os.getuid() == 0 and os.path.exists(layout.member):
             _check_owner(layout.member)
+        refuse_newer_format(layout)
         claim_folder(path, "data-dir")
         fd = os.open(layout.lock, os.O_RDWR | os.O_CREAT | os.O_NOFOLLOW, 0o600)
     except OSError as error:
@@ -98,6 +105,27 @@ def open_data_dir(path: str) -> int:
         os.ftruncate(fd, 0)
         os.pwrite(fd, f"{os.getpid()}\n".encode(), 0)
     return fd
+
+
+# --- the format -----------------------------------------------------------------------------------
+
+
+def recorded_format(layout: Layout) -> int:
+    """Returns the newest format of which the directory may hold data."""
+    with contextlib.suppress(NotADirectoryError):
+        return max(read_numbers(Path(layout.member, "format")), default=FORMAT_FIRST)
+    return FORMAT_FIRST
+
+
+def record_format(layout: Layout, format: int) -> None:
+    """Sets what `recorded_format` returns. Durability: on return. Errors: DiskError, OSError."""
+    if format != recorded_format(layout):
+        write_durably(Path(layout.member, "format"), b"%d\n" % format)
+
+
+def refuse_newer_format(layout: Layout) -> None:
+    """Raises NewerFormatError if this kvnode is too old for the directory."""
+    check_format(layout.data, recorded_format(layout))
 
 
 # --- the log's folder -----------------------------------------------------------------------------

@@ -35,10 +35,11 @@ from kvnode.base.config import Config
 from kvnode.base.errors import CallerError, ConfigError, DecodeError, DiskError
 from kvnode.base.limits import MEMBERS_MAX
 from kvnode.base.ports import SCHEMES, has_tls, parse_url
+from kvnode.base.versions import check_format
 from kvnode.net.peer_endpoints import PeerEndpoints, with_host
 from kvnode.net.peer_frames import START_BYTES
 from kvnode.net.senders import WAS_REMOVED
-from kvnode.server.data_directory import place_log
+from kvnode.server.data_directory import place_log, record_format
 from kvnode.server.discovery import hash_id, member_id, members_of
 from kvnode.server.process import Founder, Layout
 from kvnode.state.members import MemberTable
@@ -147,6 +148,7 @@ def _ask_to_join(
         for _, cluster, table, _ in fetch_views(config, layout, peers):
             if (found := table.holder_of(own)) is not None:
                 _refuse_if_started([table], found.id, config, layout)
+                adopt_format(layout, table)
                 founders = tuple(
                     Founder(m.id, m.name or config.name if m.id == found.id else m.name,
                             m.peer_urls)
@@ -158,6 +160,13 @@ def _ask_to_join(
         if time.monotonic() > until:
             raise ConfigError(f"--initial-cluster-state existing: {why}")
         time.sleep(RETRY_SECONDS)
+
+
+def adopt_format(layout: Layout, table: MemberTable) -> None:
+    """Prepares an empty directory for the data of this cluster. Errors: NewerFormatError."""
+    check_format("the cluster", table.format)
+    if table.format:
+        record_format(layout, table.format)
 
 
 def has_started(table: MemberTable, member: int) -> bool:
@@ -224,8 +233,10 @@ def create_identity(config: Config, layout: Layout) -> Identity:
         return join_cluster(config, layout)
     identity = found_cluster(config)
     urls = [url for f in identity.founders if f.id != identity.member for url in f.peer_urls]
-    tables = (v.table for v in fetch_views(config, layout, urls) if v.cluster == identity.cluster)
+    tables = [v.table for v in fetch_views(config, layout, urls) if v.cluster == identity.cluster]
     _refuse_if_started(tables, identity.member, config, layout)
+    for table in tables:
+        adopt_format(layout, table)
     return identity
 
 

@@ -16,13 +16,18 @@ from pathlib import Path
 from kvnode._core.etcd_files.exporter import Exporter
 from kvnode._core.state.machine import Machine
 from kvnode._core.storage.layered_store import LayeredStore
+from kvnode._core.storage.store_txn import TREE_META
 from kvnode.base.clock import random_u64
 from kvnode.base.errors import CallerError
 from kvnode.base.limits import MIB
 from kvnode.etcd_files.buckets import small_buckets
 from kvnode.net.frames import ENTRY
+from kvnode.raft.configuration import decode_change
+from kvnode.raft.types import ENTRY_CONFIGURATION
 from kvnode.server.process import Layout
 from kvnode.server.quorum_recovery import entries_after, stopped_log
+from kvnode.state.members import MemberTable
+from kvnode.state.migrations import migrations_between
 from kvnode.storage.log.log import Log
 from kvnode.storage.store import open_database
 from kvnode.storage.table_registry import TableRegistry
@@ -58,6 +63,13 @@ def _apply_log(store: LayeredStore, wal: Log) -> int:
     if machine.applied_index < wal.state.snapshot_index or not wal.last_index:
         raise CallerError("this member was stopped while it received the cluster's data: use "
                           "another member, or let this one run until it has installed them")
+    with store.begin_read() as txn:
+        table = MemberTable.decode(txn.get(TREE_META, b"members") or b"")
     for index, term, kind, data in entries_after(wal, machine.applied_index):
-        machine.apply(ENTRY.pack(index, term, kind, len(data)) + data, respond=False)
+        entry = ENTRY.pack(index, term, kind, len(data)) + data
+        if kind == ENTRY_CONFIGURATION:
+            old, table = table, table.apply(decode_change(data))
+            machine.apply(entry, False, table.encode(), {index: migrations_between(old, table)})
+        else:
+            machine.apply(entry, respond=False)
     return machine.revision

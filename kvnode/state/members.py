@@ -8,8 +8,7 @@ Invariants:
   1. The same changes in the same order give the same bytes (net/members).
   2. A removed id is never used again.
   3. Promoting or updating an unknown member changes nothing. Raft refuses such a change too.
-  4. `format` never decreases. It increases once every member has reported that it reads a newer
-     format.
+  4. `format` never decreases. Only a change that names a format raises it.
 """
 
 from __future__ import annotations
@@ -17,17 +16,18 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping
 from typing import NamedTuple
 
+from kvnode.base.versions import FORMAT_FIRST
 from kvnode.net.members import Member, decode_table, encode_members
 from kvnode.raft.configuration import ChangeType, ConfigurationChange
 
 
 class MemberTable(NamedTuple):
-    """The members by id, the removed ids, the format that members write, the target version of a
-    downgrade, and the time of the last backup in seconds since 1970."""
+    """The members by id, the removed ids, the format (0 until a new cluster has chosen it), the
+    target version of a downgrade, and the time of the last backup in seconds since 1970."""
 
     members: Mapping[int, Member] = {}
     removed: frozenset[int] = frozenset()
-    format: int = 1
+    format: int = 0
     downgrade: str = ""
     backup: int = 0
 
@@ -42,6 +42,11 @@ class MemberTable(NamedTuple):
         rows, removed, format, downgrade, backup = decode_table(data)
         return cls(cls.of(rows).members, removed, format, downgrade or "", backup)
 
+    @property
+    def format_in_force(self) -> int:
+        """The format that all members write (base/versions)."""
+        return self.format or FORMAT_FIRST
+
     def encode(self) -> bytes:
         """Returns the table in its stored form."""
         return encode_members(
@@ -49,7 +54,7 @@ class MemberTable(NamedTuple):
 
     def apply(self, change: ConfigurationChange) -> MemberTable:
         """Returns the table after a committed change, whose context describes its members."""
-        rows, _, _, downgrade, _ = decode_table(change.context)
+        rows, _, format, downgrade, _ = decode_table(change.context)
         given = {row.id: row._replace(backup=0) for row in rows}
         members, removed = dict(self.members), set(self.removed)
         if change.replace:
@@ -71,9 +76,8 @@ class MemberTable(NamedTuple):
             elif number in given:
                 row = given[number]
                 members[number] = row._replace(learner=known.learner, promote=known.promote)
-        read_by_all = min((row.format for row in members.values()), default=0)
         return MemberTable(
-            dict(sorted(members.items())), frozenset(removed), max(self.format, read_by_all),
+            dict(sorted(members.items())), frozenset(removed), max(self.format, format),
             self.downgrade if downgrade is None else downgrade,
             next((row.backup for row in rows if row.backup), self.backup),
         )

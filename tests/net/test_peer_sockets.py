@@ -293,7 +293,7 @@ def test_non_member_can_request_cluster_information(
 
 def test_layouts() -> None:
     header = Header(PeerFrame.CHUNK, 1, 2, 3, 4)
-    assert header.encode().hex() == "4b56503102050000" + "".join(
+    assert header.encode().hex() == "4b56503102050200" + "".join(
         f"{n:02x}" + "00" * 7 for n in (1, 2, 3, 4))
     assert decode_header(header.encode()) == header
     chunk = Chunk(1, 2, 7, 9, 3, 1, 5, b"sixbyt")

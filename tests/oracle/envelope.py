@@ -41,7 +41,7 @@ def need(condition: bool, what: str) -> None:
 
 
 def build_batch(groups: list[dict[str, Any]]) -> bytes:
-    out = HEAD.pack(1, 0, 0, len(groups))
+    out = HEAD.pack(2, 0, 0, len(groups))
     for g in groups:
         author = g.get("author", b"")
         authors = author if isinstance(author, list) else [author] * len(g["requests"])
@@ -60,7 +60,7 @@ def build_batch(groups: list[dict[str, Any]]) -> bytes:
 def parse_batch(data: bytes) -> list[dict[str, Any]]:
     r = Reader(data)
     format, zero1, zero2, count = r.unpack(HEAD)
-    need(format > 0 and zero1 == 0 and zero2 == 0, "batch head")
+    need(format >= 2 and zero1 == 0 and zero2 == 0, "batch head")
     out = []
     for _ in range(count):
         (

@@ -361,7 +361,7 @@ class Group:
         return head + body
 
 
-def encode_batch(groups: list[Group], format: int = 1) -> bytes:
+def encode_batch(groups: list[Group], format: int = 2) -> bytes:
     """Returns the data of one log entry."""
     return struct.pack("<BBHI", format, 0, 0, len(groups)) + b"".join(g.encode() for g in groups)
 

@@ -32,6 +32,7 @@ SERVICES = {
     "kvnodepb.Backups": "Record",
     "kvnodepb.History": "RevisionAt",
     "kvnodepb.Sessions": "End",
+    "kvnodepb.Upgrade": "Status Finish",
     "kvnodepb.Publisher": "Publish",
     "grpc.health.v1.Health": "Check List Watch",
     "grpc.reflection.v1.ServerReflection": "ServerReflectionInfo",

@@ -71,7 +71,6 @@ class Net:
     def __init__(self, member: Member) -> None:
         self.member = member
         self.senders = Senders(CLUSTER_ID, member.id)
-        self.format = 1
         self.inbox: list[Incoming] = []
         self.gone: set[int] = set()
         member.net = self
@@ -86,7 +85,7 @@ class Net:
         """Does nothing, because the simulated network needs no addresses."""
 
     def set_known(self, removed: frozenset[int], starts: Mapping[int, int], format: int) -> None:
-        self.senders.removed, self.senders.starts, self.format = removed, starts, format
+        self.senders.removed, self.senders.starts, self.senders.format = removed, starts, format
 
     def reached(self) -> list[int]:
         cut, own = self.member.sim.network.cut, self.member.id
@@ -112,7 +111,8 @@ class Net:
         source, target = self.member, self.member.sim.members.get(to)
         if target is None:
             return
-        head = Header(kind, CLUSTER_ID, source.id, to, source.incarnation).encode(self.format)
+        header = Header(kind, CLUSTER_ID, source.id, to, source.incarnation)
+        head = header.encode(self.senders.format)
 
         def arrive() -> None:
             if target.net is not None:

@@ -23,6 +23,7 @@ from kvnode.base.config import Config
 from kvnode.base.errors import CallerError, DiskError
 from kvnode.base.ids import MemberID
 from kvnode.base.system_calls import memfd_create
+from kvnode.base.versions import FORMAT
 from kvnode.net.frames import Hello
 from kvnode.net.peer_frames import START_BYTES, incarnation_after
 from kvnode.raft.errors import LogLostError
@@ -120,6 +121,12 @@ class StartFiles:
 
     def fence(self, why: str) -> None:
         pass
+
+    def format(self) -> int:
+        return FORMAT
+
+    def set_format(self, format: int) -> None:
+        assert format == FORMAT
 
     def close(self) -> None:
         pass

@@ -58,6 +58,16 @@ def test_last_backup_time_survives_removal_of_the_member_that_recorded_it() -> N
     assert table.backup == 50 and MemberTable.decode(table.encode()) == table
 
 
+def test_only_a_change_that_names_a_format_raises_it() -> None:
+    table = MemberTable.of([A])._replace(format=2)
+    table = table.apply(change((ChangeType.UPDATE, 1), rows=(A._replace(format=3, version="9"),)))
+    assert table.format == 2 and MemberTable.decode(table.encode()) == table
+    for format in (3, 2):
+        named = change((ChangeType.UPDATE, 1))._replace(context=encode_members([], format=format))
+        table = table.apply(named)
+        assert table.format == 3
+
+
 def test_a_replaced_configuration_keeps_one_and_removes_the_others() -> None:
     table = MemberTable.of([A, B, C])
     alone = change((ChangeType.ADD_VOTER, 3), replace=True)

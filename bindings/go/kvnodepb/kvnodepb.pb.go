@@ -1023,6 +1023,270 @@ func (x *RecordBackupResponse) GetHeader() *etcdserverpb.ResponseHeader {
 	return nil
 }
 
+type UpgradeStatusRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Without this, the member responds from its own data, and needs no leader.
+	Linearizable  bool `protobuf:"varint,1,opt,name=linearizable,proto3" json:"linearizable,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *UpgradeStatusRequest) Reset() {
+	*x = UpgradeStatusRequest{}
+	mi := &file_kvnode_proto_kvnodepb_proto_msgTypes[15]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *UpgradeStatusRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*UpgradeStatusRequest) ProtoMessage() {}
+
+func (x *UpgradeStatusRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_kvnode_proto_kvnodepb_proto_msgTypes[15]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use UpgradeStatusRequest.ProtoReflect.Descriptor instead.
+func (*UpgradeStatusRequest) Descriptor() ([]byte, []int) {
+	return file_kvnode_proto_kvnodepb_proto_rawDescGZIP(), []int{15}
+}
+
+func (x *UpgradeStatusRequest) GetLinearizable() bool {
+	if x != nil {
+		return x.Linearizable
+	}
+	return false
+}
+
+// What a member reported when it last ran. Only the ID is set if it has never started.
+type MemberVersion struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	ID    uint64                 `protobuf:"varint,1,opt,name=ID,proto3" json:"ID,omitempty"`
+	Name  string                 `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
+	// Of kvnode.
+	Version string `protobuf:"bytes,3,opt,name=version,proto3" json:"version,omitempty"`
+	// The newest format that this version can write.
+	NewestFormat  uint64 `protobuf:"varint,4,opt,name=newest_format,json=newestFormat,proto3" json:"newest_format,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *MemberVersion) Reset() {
+	*x = MemberVersion{}
+	mi := &file_kvnode_proto_kvnodepb_proto_msgTypes[16]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *MemberVersion) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*MemberVersion) ProtoMessage() {}
+
+func (x *MemberVersion) ProtoReflect() protoreflect.Message {
+	mi := &file_kvnode_proto_kvnodepb_proto_msgTypes[16]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use MemberVersion.ProtoReflect.Descriptor instead.
+func (*MemberVersion) Descriptor() ([]byte, []int) {
+	return file_kvnode_proto_kvnodepb_proto_rawDescGZIP(), []int{16}
+}
+
+func (x *MemberVersion) GetID() uint64 {
+	if x != nil {
+		return x.ID
+	}
+	return 0
+}
+
+func (x *MemberVersion) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *MemberVersion) GetVersion() string {
+	if x != nil {
+		return x.Version
+	}
+	return ""
+}
+
+func (x *MemberVersion) GetNewestFormat() uint64 {
+	if x != nil {
+		return x.NewestFormat
+	}
+	return 0
+}
+
+type UpgradeStatusResponse struct {
+	state         protoimpl.MessageState       `protogen:"open.v1"`
+	Header        *etcdserverpb.ResponseHeader `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
+	FormatInForce uint64                       `protobuf:"varint,2,opt,name=format_in_force,json=formatInForce,proto3" json:"format_in_force,omitempty"`
+	Members       []*MemberVersion             `protobuf:"bytes,3,rep,name=members,proto3" json:"members,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *UpgradeStatusResponse) Reset() {
+	*x = UpgradeStatusResponse{}
+	mi := &file_kvnode_proto_kvnodepb_proto_msgTypes[17]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *UpgradeStatusResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*UpgradeStatusResponse) ProtoMessage() {}
+
+func (x *UpgradeStatusResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_kvnode_proto_kvnodepb_proto_msgTypes[17]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use UpgradeStatusResponse.ProtoReflect.Descriptor instead.
+func (*UpgradeStatusResponse) Descriptor() ([]byte, []int) {
+	return file_kvnode_proto_kvnodepb_proto_rawDescGZIP(), []int{17}
+}
+
+func (x *UpgradeStatusResponse) GetHeader() *etcdserverpb.ResponseHeader {
+	if x != nil {
+		return x.Header
+	}
+	return nil
+}
+
+func (x *UpgradeStatusResponse) GetFormatInForce() uint64 {
+	if x != nil {
+		return x.FormatInForce
+	}
+	return 0
+}
+
+func (x *UpgradeStatusResponse) GetMembers() []*MemberVersion {
+	if x != nil {
+		return x.Members
+	}
+	return nil
+}
+
+type UpgradeFinishRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *UpgradeFinishRequest) Reset() {
+	*x = UpgradeFinishRequest{}
+	mi := &file_kvnode_proto_kvnodepb_proto_msgTypes[18]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *UpgradeFinishRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*UpgradeFinishRequest) ProtoMessage() {}
+
+func (x *UpgradeFinishRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_kvnode_proto_kvnodepb_proto_msgTypes[18]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use UpgradeFinishRequest.ProtoReflect.Descriptor instead.
+func (*UpgradeFinishRequest) Descriptor() ([]byte, []int) {
+	return file_kvnode_proto_kvnodepb_proto_rawDescGZIP(), []int{18}
+}
+
+type UpgradeFinishResponse struct {
+	state         protoimpl.MessageState       `protogen:"open.v1"`
+	Header        *etcdserverpb.ResponseHeader `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
+	FormatInForce uint64                       `protobuf:"varint,2,opt,name=format_in_force,json=formatInForce,proto3" json:"format_in_force,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *UpgradeFinishResponse) Reset() {
+	*x = UpgradeFinishResponse{}
+	mi := &file_kvnode_proto_kvnodepb_proto_msgTypes[19]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *UpgradeFinishResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*UpgradeFinishResponse) ProtoMessage() {}
+
+func (x *UpgradeFinishResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_kvnode_proto_kvnodepb_proto_msgTypes[19]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use UpgradeFinishResponse.ProtoReflect.Descriptor instead.
+func (*UpgradeFinishResponse) Descriptor() ([]byte, []int) {
+	return file_kvnode_proto_kvnodepb_proto_rawDescGZIP(), []int{19}
+}
+
+func (x *UpgradeFinishResponse) GetHeader() *etcdserverpb.ResponseHeader {
+	if x != nil {
+		return x.Header
+	}
+	return nil
+}
+
+func (x *UpgradeFinishResponse) GetFormatInForce() uint64 {
+	if x != nil {
+		return x.FormatInForce
+	}
+	return 0
+}
+
 // Exactly one field must be set.
 type EndSessionsRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -1034,7 +1298,7 @@ type EndSessionsRequest struct {
 
 func (x *EndSessionsRequest) Reset() {
 	*x = EndSessionsRequest{}
-	mi := &file_kvnode_proto_kvnodepb_proto_msgTypes[15]
+	mi := &file_kvnode_proto_kvnodepb_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1046,7 +1310,7 @@ func (x *EndSessionsRequest) String() string {
 func (*EndSessionsRequest) ProtoMessage() {}
 
 func (x *EndSessionsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvnode_proto_kvnodepb_proto_msgTypes[15]
+	mi := &file_kvnode_proto_kvnodepb_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1059,7 +1323,7 @@ func (x *EndSessionsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EndSessionsRequest.ProtoReflect.Descriptor instead.
 func (*EndSessionsRequest) Descriptor() ([]byte, []int) {
-	return file_kvnode_proto_kvnodepb_proto_rawDescGZIP(), []int{15}
+	return file_kvnode_proto_kvnodepb_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *EndSessionsRequest) GetUser() string {
@@ -1086,7 +1350,7 @@ type EndSessionsResponse struct {
 
 func (x *EndSessionsResponse) Reset() {
 	*x = EndSessionsResponse{}
-	mi := &file_kvnode_proto_kvnodepb_proto_msgTypes[16]
+	mi := &file_kvnode_proto_kvnodepb_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1098,7 +1362,7 @@ func (x *EndSessionsResponse) String() string {
 func (*EndSessionsResponse) ProtoMessage() {}
 
 func (x *EndSessionsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvnode_proto_kvnodepb_proto_msgTypes[16]
+	mi := &file_kvnode_proto_kvnodepb_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1111,7 +1375,7 @@ func (x *EndSessionsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EndSessionsResponse.ProtoReflect.Descriptor instead.
 func (*EndSessionsResponse) Descriptor() ([]byte, []int) {
-	return file_kvnode_proto_kvnodepb_proto_rawDescGZIP(), []int{16}
+	return file_kvnode_proto_kvnodepb_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *EndSessionsResponse) GetHeader() *etcdserverpb.ResponseHeader {
@@ -1141,7 +1405,7 @@ type SessionOpen struct {
 
 func (x *SessionOpen) Reset() {
 	*x = SessionOpen{}
-	mi := &file_kvnode_proto_kvnodepb_proto_msgTypes[17]
+	mi := &file_kvnode_proto_kvnodepb_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1153,7 +1417,7 @@ func (x *SessionOpen) String() string {
 func (*SessionOpen) ProtoMessage() {}
 
 func (x *SessionOpen) ProtoReflect() protoreflect.Message {
-	mi := &file_kvnode_proto_kvnodepb_proto_msgTypes[17]
+	mi := &file_kvnode_proto_kvnodepb_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1166,7 +1430,7 @@ func (x *SessionOpen) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SessionOpen.ProtoReflect.Descriptor instead.
 func (*SessionOpen) Descriptor() ([]byte, []int) {
-	return file_kvnode_proto_kvnodepb_proto_rawDescGZIP(), []int{17}
+	return file_kvnode_proto_kvnodepb_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *SessionOpen) GetSession() uint64 {
@@ -1199,7 +1463,7 @@ type SessionClose struct {
 
 func (x *SessionClose) Reset() {
 	*x = SessionClose{}
-	mi := &file_kvnode_proto_kvnodepb_proto_msgTypes[18]
+	mi := &file_kvnode_proto_kvnodepb_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1211,7 +1475,7 @@ func (x *SessionClose) String() string {
 func (*SessionClose) ProtoMessage() {}
 
 func (x *SessionClose) ProtoReflect() protoreflect.Message {
-	mi := &file_kvnode_proto_kvnodepb_proto_msgTypes[18]
+	mi := &file_kvnode_proto_kvnodepb_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1224,7 +1488,7 @@ func (x *SessionClose) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SessionClose.ProtoReflect.Descriptor instead.
 func (*SessionClose) Descriptor() ([]byte, []int) {
-	return file_kvnode_proto_kvnodepb_proto_rawDescGZIP(), []int{18}
+	return file_kvnode_proto_kvnodepb_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *SessionClose) GetSession() uint64 {
@@ -1248,7 +1512,7 @@ type Token struct {
 
 func (x *Token) Reset() {
 	*x = Token{}
-	mi := &file_kvnode_proto_kvnodepb_proto_msgTypes[19]
+	mi := &file_kvnode_proto_kvnodepb_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1260,7 +1524,7 @@ func (x *Token) String() string {
 func (*Token) ProtoMessage() {}
 
 func (x *Token) ProtoReflect() protoreflect.Message {
-	mi := &file_kvnode_proto_kvnodepb_proto_msgTypes[19]
+	mi := &file_kvnode_proto_kvnodepb_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1273,7 +1537,7 @@ func (x *Token) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Token.ProtoReflect.Descriptor instead.
 func (*Token) Descriptor() ([]byte, []int) {
-	return file_kvnode_proto_kvnodepb_proto_rawDescGZIP(), []int{19}
+	return file_kvnode_proto_kvnodepb_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *Token) GetSha256() []byte {
@@ -1316,7 +1580,7 @@ type TokenChanges struct {
 
 func (x *TokenChanges) Reset() {
 	*x = TokenChanges{}
-	mi := &file_kvnode_proto_kvnodepb_proto_msgTypes[20]
+	mi := &file_kvnode_proto_kvnodepb_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1328,7 +1592,7 @@ func (x *TokenChanges) String() string {
 func (*TokenChanges) ProtoMessage() {}
 
 func (x *TokenChanges) ProtoReflect() protoreflect.Message {
-	mi := &file_kvnode_proto_kvnodepb_proto_msgTypes[20]
+	mi := &file_kvnode_proto_kvnodepb_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1341,7 +1605,7 @@ func (x *TokenChanges) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TokenChanges.ProtoReflect.Descriptor instead.
 func (*TokenChanges) Descriptor() ([]byte, []int) {
-	return file_kvnode_proto_kvnodepb_proto_rawDescGZIP(), []int{20}
+	return file_kvnode_proto_kvnodepb_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *TokenChanges) GetGiven() []*Token {
@@ -1448,6 +1712,21 @@ const file_kvnode_proto_kvnodepb_proto_rawDesc = "" +
 	"ageSeconds\"L\n" +
 	"\x14RecordBackupResponse\x124\n" +
 	"\x06header\x18\x01 \x01(\v2\x1c.etcdserverpb.ResponseHeaderR\x06header\":\n" +
+	"\x14UpgradeStatusRequest\x12\"\n" +
+	"\flinearizable\x18\x01 \x01(\bR\flinearizable\"r\n" +
+	"\rMemberVersion\x12\x0e\n" +
+	"\x02ID\x18\x01 \x01(\x04R\x02ID\x12\x12\n" +
+	"\x04name\x18\x02 \x01(\tR\x04name\x12\x18\n" +
+	"\aversion\x18\x03 \x01(\tR\aversion\x12#\n" +
+	"\rnewest_format\x18\x04 \x01(\x04R\fnewestFormat\"\xa8\x01\n" +
+	"\x15UpgradeStatusResponse\x124\n" +
+	"\x06header\x18\x01 \x01(\v2\x1c.etcdserverpb.ResponseHeaderR\x06header\x12&\n" +
+	"\x0fformat_in_force\x18\x02 \x01(\x04R\rformatInForce\x121\n" +
+	"\amembers\x18\x03 \x03(\v2\x17.kvnodepb.MemberVersionR\amembers\"\x16\n" +
+	"\x14UpgradeFinishRequest\"u\n" +
+	"\x15UpgradeFinishResponse\x124\n" +
+	"\x06header\x18\x01 \x01(\v2\x1c.etcdserverpb.ResponseHeaderR\x06header\x12&\n" +
+	"\x0fformat_in_force\x18\x02 \x01(\x04R\rformatInForce\":\n" +
 	"\x12EndSessionsRequest\x12\x12\n" +
 	"\x04user\x18\x01 \x01(\tR\x04user\x12\x10\n" +
 	"\x03all\x18\x02 \x01(\bR\x03all\"a\n" +
@@ -1476,7 +1755,10 @@ const file_kvnode_proto_kvnodepb_proto_rawDesc = "" +
 	"\n" +
 	"RevisionAt\x12\x1b.kvnodepb.RevisionAtRequest\x1a\x1c.kvnodepb.RevisionAtResponse2R\n" +
 	"\aBackups\x12G\n" +
-	"\x06Record\x12\x1d.kvnodepb.RecordBackupRequest\x1a\x1e.kvnodepb.RecordBackupResponse2N\n" +
+	"\x06Record\x12\x1d.kvnodepb.RecordBackupRequest\x1a\x1e.kvnodepb.RecordBackupResponse2\x9f\x01\n" +
+	"\aUpgrade\x12I\n" +
+	"\x06Status\x12\x1e.kvnodepb.UpgradeStatusRequest\x1a\x1f.kvnodepb.UpgradeStatusResponse\x12I\n" +
+	"\x06Finish\x12\x1e.kvnodepb.UpgradeFinishRequest\x1a\x1f.kvnodepb.UpgradeFinishResponse2N\n" +
 	"\bSessions\x12B\n" +
 	"\x03End\x12\x1c.kvnodepb.EndSessionsRequest\x1a\x1d.kvnodepb.EndSessionsResponseb\x06proto3"
 
@@ -1492,7 +1774,7 @@ func file_kvnode_proto_kvnodepb_proto_rawDescGZIP() []byte {
 	return file_kvnode_proto_kvnodepb_proto_rawDescData
 }
 
-var file_kvnode_proto_kvnodepb_proto_msgTypes = make([]protoimpl.MessageInfo, 21)
+var file_kvnode_proto_kvnodepb_proto_msgTypes = make([]protoimpl.MessageInfo, 26)
 var file_kvnode_proto_kvnodepb_proto_goTypes = []any{
 	(*Hello)(nil),                       // 0: kvnodepb.Hello
 	(*HelloOk)(nil),                     // 1: kvnodepb.HelloOk
@@ -1509,45 +1791,57 @@ var file_kvnode_proto_kvnodepb_proto_goTypes = []any{
 	(*MemberListResponse)(nil),          // 12: kvnodepb.MemberListResponse
 	(*RecordBackupRequest)(nil),         // 13: kvnodepb.RecordBackupRequest
 	(*RecordBackupResponse)(nil),        // 14: kvnodepb.RecordBackupResponse
-	(*EndSessionsRequest)(nil),          // 15: kvnodepb.EndSessionsRequest
-	(*EndSessionsResponse)(nil),         // 16: kvnodepb.EndSessionsResponse
-	(*SessionOpen)(nil),                 // 17: kvnodepb.SessionOpen
-	(*SessionClose)(nil),                // 18: kvnodepb.SessionClose
-	(*Token)(nil),                       // 19: kvnodepb.Token
-	(*TokenChanges)(nil),                // 20: kvnodepb.TokenChanges
-	(*etcdserverpb.PutRequest)(nil),     // 21: etcdserverpb.PutRequest
-	(*etcdserverpb.TxnRequest)(nil),     // 22: etcdserverpb.TxnRequest
-	(*etcdserverpb.ResponseHeader)(nil), // 23: etcdserverpb.ResponseHeader
+	(*UpgradeStatusRequest)(nil),        // 15: kvnodepb.UpgradeStatusRequest
+	(*MemberVersion)(nil),               // 16: kvnodepb.MemberVersion
+	(*UpgradeStatusResponse)(nil),       // 17: kvnodepb.UpgradeStatusResponse
+	(*UpgradeFinishRequest)(nil),        // 18: kvnodepb.UpgradeFinishRequest
+	(*UpgradeFinishResponse)(nil),       // 19: kvnodepb.UpgradeFinishResponse
+	(*EndSessionsRequest)(nil),          // 20: kvnodepb.EndSessionsRequest
+	(*EndSessionsResponse)(nil),         // 21: kvnodepb.EndSessionsResponse
+	(*SessionOpen)(nil),                 // 22: kvnodepb.SessionOpen
+	(*SessionClose)(nil),                // 23: kvnodepb.SessionClose
+	(*Token)(nil),                       // 24: kvnodepb.Token
+	(*TokenChanges)(nil),                // 25: kvnodepb.TokenChanges
+	(*etcdserverpb.PutRequest)(nil),     // 26: etcdserverpb.PutRequest
+	(*etcdserverpb.TxnRequest)(nil),     // 27: etcdserverpb.TxnRequest
+	(*etcdserverpb.ResponseHeader)(nil), // 28: etcdserverpb.ResponseHeader
 }
 var file_kvnode_proto_kvnodepb_proto_depIdxs = []int32{
-	21, // 0: kvnodepb.PutBatch.puts:type_name -> etcdserverpb.PutRequest
-	22, // 1: kvnodepb.TxnBatch.txns:type_name -> etcdserverpb.TxnRequest
-	23, // 2: kvnodepb.BatchResponse.header:type_name -> etcdserverpb.ResponseHeader
+	26, // 0: kvnodepb.PutBatch.puts:type_name -> etcdserverpb.PutRequest
+	27, // 1: kvnodepb.TxnBatch.txns:type_name -> etcdserverpb.TxnRequest
+	28, // 2: kvnodepb.BatchResponse.header:type_name -> etcdserverpb.ResponseHeader
 	4,  // 3: kvnodepb.BatchResponse.refused:type_name -> kvnodepb.Refusal
-	21, // 4: kvnodepb.PublishRequest.puts:type_name -> etcdserverpb.PutRequest
+	26, // 4: kvnodepb.PublishRequest.puts:type_name -> etcdserverpb.PutRequest
 	7,  // 5: kvnodepb.PublishRequest.guards:type_name -> kvnodepb.Guard
 	8,  // 6: kvnodepb.PublishRequest.excluded:type_name -> kvnodepb.KeyPattern
-	23, // 7: kvnodepb.RevisionAtResponse.header:type_name -> etcdserverpb.ResponseHeader
-	23, // 8: kvnodepb.MemberListResponse.header:type_name -> etcdserverpb.ResponseHeader
+	28, // 7: kvnodepb.RevisionAtResponse.header:type_name -> etcdserverpb.ResponseHeader
+	28, // 8: kvnodepb.MemberListResponse.header:type_name -> etcdserverpb.ResponseHeader
 	11, // 9: kvnodepb.MemberListResponse.members:type_name -> kvnodepb.Member
-	23, // 10: kvnodepb.RecordBackupResponse.header:type_name -> etcdserverpb.ResponseHeader
-	23, // 11: kvnodepb.EndSessionsResponse.header:type_name -> etcdserverpb.ResponseHeader
-	19, // 12: kvnodepb.TokenChanges.given:type_name -> kvnodepb.Token
-	19, // 13: kvnodepb.TokenChanges.used:type_name -> kvnodepb.Token
-	19, // 14: kvnodepb.TokenChanges.over:type_name -> kvnodepb.Token
-	6,  // 15: kvnodepb.Publisher.Publish:input_type -> kvnodepb.PublishRequest
-	9,  // 16: kvnodepb.History.RevisionAt:input_type -> kvnodepb.RevisionAtRequest
-	13, // 17: kvnodepb.Backups.Record:input_type -> kvnodepb.RecordBackupRequest
-	15, // 18: kvnodepb.Sessions.End:input_type -> kvnodepb.EndSessionsRequest
-	5,  // 19: kvnodepb.Publisher.Publish:output_type -> kvnodepb.BatchResponse
-	10, // 20: kvnodepb.History.RevisionAt:output_type -> kvnodepb.RevisionAtResponse
-	14, // 21: kvnodepb.Backups.Record:output_type -> kvnodepb.RecordBackupResponse
-	16, // 22: kvnodepb.Sessions.End:output_type -> kvnodepb.EndSessionsResponse
-	19, // [19:23] is the sub-list for method output_type
-	15, // [15:19] is the sub-list for method input_type
-	15, // [15:15] is the sub-list for extension type_name
-	15, // [15:15] is the sub-list for extension extendee
-	0,  // [0:15] is the sub-list for field type_name
+	28, // 10: kvnodepb.RecordBackupResponse.header:type_name -> etcdserverpb.ResponseHeader
+	28, // 11: kvnodepb.UpgradeStatusResponse.header:type_name -> etcdserverpb.ResponseHeader
+	16, // 12: kvnodepb.UpgradeStatusResponse.members:type_name -> kvnodepb.MemberVersion
+	28, // 13: kvnodepb.UpgradeFinishResponse.header:type_name -> etcdserverpb.ResponseHeader
+	28, // 14: kvnodepb.EndSessionsResponse.header:type_name -> etcdserverpb.ResponseHeader
+	24, // 15: kvnodepb.TokenChanges.given:type_name -> kvnodepb.Token
+	24, // 16: kvnodepb.TokenChanges.used:type_name -> kvnodepb.Token
+	24, // 17: kvnodepb.TokenChanges.over:type_name -> kvnodepb.Token
+	6,  // 18: kvnodepb.Publisher.Publish:input_type -> kvnodepb.PublishRequest
+	9,  // 19: kvnodepb.History.RevisionAt:input_type -> kvnodepb.RevisionAtRequest
+	13, // 20: kvnodepb.Backups.Record:input_type -> kvnodepb.RecordBackupRequest
+	15, // 21: kvnodepb.Upgrade.Status:input_type -> kvnodepb.UpgradeStatusRequest
+	18, // 22: kvnodepb.Upgrade.Finish:input_type -> kvnodepb.UpgradeFinishRequest
+	20, // 23: kvnodepb.Sessions.End:input_type -> kvnodepb.EndSessionsRequest
+	5,  // 24: kvnodepb.Publisher.Publish:output_type -> kvnodepb.BatchResponse
+	10, // 25: kvnodepb.History.RevisionAt:output_type -> kvnodepb.RevisionAtResponse
+	14, // 26: kvnodepb.Backups.Record:output_type -> kvnodepb.RecordBackupResponse
+	17, // 27: kvnodepb.Upgrade.Status:output_type -> kvnodepb.UpgradeStatusResponse
+	19, // 28: kvnodepb.Upgrade.Finish:output_type -> kvnodepb.UpgradeFinishResponse
+	21, // 29: kvnodepb.Sessions.End:output_type -> kvnodepb.EndSessionsResponse
+	24, // [24:30] is the sub-list for method output_type
+	18, // [18:24] is the sub-list for method input_type
+	18, // [18:18] is the sub-list for extension type_name
+	18, // [18:18] is the sub-list for extension extendee
+	0,  // [0:18] is the sub-list for field type_name
 }
 
 func init() { file_kvnode_proto_kvnodepb_proto_init() }
@@ -1561,9 +1855,9 @@ func file_kvnode_proto_kvnodepb_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_kvnode_proto_kvnodepb_proto_rawDesc), len(file_kvnode_proto_kvnodepb_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   21,
+			NumMessages:   26,
 			NumExtensions: 0,
-			NumServices:   4,
+			NumServices:   5,
 		},
 		GoTypes:           file_kvnode_proto_kvnodepb_proto_goTypes,
 		DependencyIndexes: file_kvnode_proto_kvnodepb_proto_depIdxs,

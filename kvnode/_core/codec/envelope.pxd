@@ -10,7 +10,7 @@ from libc.stdint cimport uint8_t, uint32_t, uint64_t
 from kvnode._core.bytes.buf cimport kv_buf, kv_rd, kv_slice
 
 cdef enum:
-    ENV_FORMAT_FIRST = 1       # the batch format that every kvnode can apply
+    ENV_FORMAT_FIRST = 2       # FORMAT_FIRST of base/versions
     ENV_VERSION = 1            # of a group's header
     ENV_HEAD_BYTES = 8         # batch head
     ENV_GROUP_BYTES = 80       # group header

@@ -6,7 +6,7 @@ whole, in one transaction, and has one outcome. All integers are little-endian.
 
 Batch (a proposal, and the data of a log entry of type NORMAL):
 
-     0 u8  format        the format needed to apply it (base/versions), at least 1
+     0 u8  format        the format needed to apply it (base/versions), at least 2
      1 u8  zero
      2 u16 zero
      4 u32 groups
@@ -46,7 +46,7 @@ Results (applier to gateway), groups one after the other, 24 bytes and the resul
 A batch of one group with one request, kind PUT, body 0a 01 61 (session 7, sequence 1, lowest 1,
 member 9, incarnation 3, slot 5):
 
-    01000000 01000000
+    02000000 01000000
     01010000 01000000 0b000000 00000000 0700000000000000 0100000000000000
     0100000000000000 0900000000000000 0300000000000000 05000000 00000000
     0000000000000000 0000000000000000
@@ -319,16 +319,17 @@ cdef void set_times(kv_buf *batch, uint64_t time_ms) noexcept nogil:
         (<GroupHeader *>(g.body.p - ENV_GROUP_BYTES)).time_ms = time_ms
 
 
-def merge(batches, uint64_t time_ms=0):
-    """Returns one batch with the groups of all `batches`, in order. A leader passes its clock.
+def merge(batches, uint64_t time_ms=0, uint8_t format=ENV_FORMAT_FIRST):
+    """Returns one batch with the groups of all `batches`, in order.
 
-    Consensus turns proposals into an entry this way. Only the batch headers are checked here.
+    A leader turns proposals into an entry this way, and passes its clock and the format in force.
+    Only the batch headers are checked here.
     Errors: DecodeError, TypeError.
     """
     cdef kv_buf b = empty_buf()
     cdef kv_rd r
     cdef uint32_t count
-    cdef ShortHeader h = ShortHeader(ENV_FORMAT_FIRST, 0, 0, 0)
+    cdef ShortHeader h = ShortHeader(format, 0, 0, 0)
     cdef bytes batch
     if len(batches) == 1 and not time_ms:
         return batches[0]

@@ -58,6 +58,8 @@ cdef enum:
     KIND_RECORD_BACKUP = 65           # kvnodepb.RecordBackupRequest
     KIND_HASH = 66                    # etcdserverpb.HashRequest
     KIND_REVISION_AT = 67             # kvnodepb.RevisionAtRequest
+    KIND_UPGRADE_STATUS = 68          # kvnodepb.UpgradeStatusRequest
+    KIND_UPGRADE_FINISH = 69          # kvnodepb.UpgradeFinishRequest
 
 cdef enum:
     CODE_OK = 0
@@ -132,7 +134,8 @@ cdef enum:
     CODE_TIME_AMBIGUOUS = 69
     CODE_TIME_NOT_ALLOWED = 70
     CODE_MESSAGE_TOO_LONG = 71
-    CODE_COUNT = 72
+    CODE_NOT_UPGRADED = 72
+    CODE_COUNT = 73
 # constants: end
 
 cdef enum:

@@ -65,6 +65,9 @@ def doubling(first: float, count: int) -> list[float]:
 
 CLUSTER_VERSION = Metric("gauge", "etcd_cluster_version", "The cluster's API version.")
 SERVER_VERSION = Metric("gauge", "etcd_server_version", "The etcd API version served.")
+OWN_VERSION = Metric(
+    "gauge", "kvnode_version", "This member's version, and the newest format that it can write.")
+FORMAT_IN_FORCE = Metric("gauge", "kvnode_format_in_force", "The format that the cluster writes.")
 SERVER_ID = Metric("gauge", "etcd_server_id", "This member's id in hex.")
 IS_LEARNER = Metric("gauge", "etcd_server_is_learner", "1 if this member is a learner.")
 COMMITTED_INDEX = Metric("gauge", "etcd_server_proposals_committed_total", "The commit index.")

@@ -6,7 +6,8 @@ were used. requests.pyx executes the requests, without the GIL and without Pytho
 
 The input is a sequence of entries, each u64 index, u64 term, u32 type, u32 length, data. An entry
 of type 0 with data is a batch (see envelope.pyx). The entry with which a recovery replaces the
-members raises the revision and compacts up to it. Any other entry only advances the applied index.
+members raises the revision and compacts up to it. The one that raises the format runs its
+migrations. Any other entry only advances the applied index.
 
 The state machine keeps these values in TREE_META. Numbers are little-endian u64:
 
@@ -91,7 +92,7 @@ from kvnode._core.state.sessions cimport (
     session_keep, session_outcome, session_touch, sessions_count, sessions_flush, sessions_load,
 )
 from kvnode._core.storage.store cimport TREE_LEASES, TREE_META
-from kvnode._core.storage.store_txn cimport ReadTxn
+from kvnode._core.storage.store_txn cimport ReadTxn, WriteTxn
 
 from kvnode._core.auth.records import NUMBER
 from kvnode._core.shared import metrics
@@ -310,6 +311,19 @@ cdef int apply_configuration(Loop *m, const uint8_t *p, size_t n) except -1 with
         m.x.compact_dirty = True
         m.x.budget.stored = 0
         fold_event(&m.x.w.hash, EVENT_COMPACT, m.x.w.revision, 0, 0, NULL, 0)
+    for migration in (<object>m.migrations or {}).get(m.x.index, ()):
+        migrate(m, migration)
+
+
+cdef int migrate(Loop *m, migration) except -1:
+    """Lends the open transaction to a migration, which sees all earlier entries in it."""
+    cdef WriteTxn txn = WriteTxn.__new__(WriteTxn, <Store>m.store)
+    store_state(m)
+    txn.txn = m.x.w.txn
+    try:
+        migration(txn)
+    finally:
+        txn.txn = NULL
 
 
 cdef bint entries_fit(const Loop *m, const uint8_t *p, size_t n) noexcept nogil:
@@ -485,6 +499,7 @@ cdef class Machine:
         self.store = store
         self.audited = []
         m.audited = <void *>self.audited
+        m.store = <void *>store
         exec_init(&m.x, &store.ops)
         m.x.sessions.limits = SessionLimits(
             session_limits[0], session_limits[1], session_limits[2], session_limits[3],
@@ -526,11 +541,12 @@ cdef class Machine:
         raise DiskError(f"{doing}: {reason}") from error
 
     def apply(self, const unsigned char[::1] entries not None, bint respond=True,
-              bytes members=None):
+              bytes members=None, dict migrations=None):
         """Applies committed entries in one transaction and returns [(incarnation, results)].
 
         Without `respond` no results are encoded, which suits replaying the log at start-up.
         `members` is the member table after these entries, and is stored with them.
+        `migrations` lists those of state/migrations by the index of their configuration change.
         With `respond`, `audited` then lists the compactions and the changes of users and roles:
         (index, kind, body, user, the user's name, the connection's author).
         Errors: AssertionError for a gap, with nothing applied. After CorruptionError, DiskError,
@@ -545,6 +561,7 @@ cdef class Machine:
         if not entries_fit(m, &entries[0], n):
             raise AssertionError(f"entries don't continue applied index {m.applied_index}")
         m.responding = respond
+        m.migrations = <void *>migrations
         if members is not None:
             m.members = slice_of(members)
         try:

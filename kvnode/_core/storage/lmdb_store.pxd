@@ -103,11 +103,13 @@ ctypedef struct lm_txn:
     lm_cur *cursors
     bint writes
     bint failed             # an operation failed: commit aborts
+    int trees               # how many of the trees it can use
     MDB_cursor *write_cursor[TREE_COUNT]
 
 ctypedef struct lm_env:
     MDB_env *env
     MDB_dbi dbi[TREE_COUNT]
+    int trees               # how many of them are open
     unsigned int page_bytes
     pthread_mutex_t lock
     lm_txn *idle

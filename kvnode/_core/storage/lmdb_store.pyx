@@ -17,6 +17,8 @@ Invariants
     lock LMDB's reader table.
  7. A process opens a database only once. fcntl locks do not conflict within a process, so a second
     environment would consider the lock file unused and reset it.
+ 8. A tree that a later format adds is absent, and reads as empty, until a transaction writes to it.
+    So the database keeps its format until the state machine uses a newer one.
 """
 
 import os
@@ -43,6 +45,8 @@ cdef Histogram COMMIT_TIME = metrics.COMMIT_TIME
 cdef enum:
     IDLE_READS_MAX = 64
     RELEASE_CHUNK_BYTES = 16 << 20
+    FIRST_TREES = 11        # those of the first format, which every database has
+    MAIN_DBI = 1            # LMDB's list of the trees
 
 TREE_NAMES = (
     b"meta", b"revs", b"keys", b"hist", b"sessions", b"leases", b"lease_keys", b"auth", b"blocks",
@@ -91,6 +95,50 @@ cdef inline kv_slice to_slice(MDB_val v) noexcept nogil:
     return kv_slice(<const uint8_t *>v.mv_data, v.mv_size)
 
 
+# ---- trees -------------------------------------------------------------------------------------
+
+cdef const char *tree_names[TREE_COUNT]
+for number, name in enumerate(TREE_NAMES):
+    tree_names[number] = name
+
+
+cdef int open_more(lm_env *e, MDB_txn *txn, int *trees, int wanted,
+                   unsigned int flags) noexcept nogil:
+    """Opens trees until *trees is `wanted`. Other transactions can use them once `txn` commits."""
+    cdef int rc
+    while trees[0] < wanted:
+        rc = mdb_dbi_open(txn, tree_names[trees[0]], flags, &e.dbi[trees[0]])
+        if rc:
+            return rc
+        trees[0] += 1
+    return 0
+
+
+cdef int open_existing(lm_env *e) noexcept nogil:
+    """Opens the trees that the database has now, for the transactions that begin later."""
+    cdef MDB_txn *txn
+    pthread_mutex_lock(&e.lock)
+    cdef int trees = e.trees
+    cdef int rc = mdb_txn_begin(e.env, NULL, MDB_RDONLY, &txn)
+    if rc == 0:
+        rc = open_more(e, txn, &trees, TREE_COUNT, 0)
+        if rc in (0, MDB_NOTFOUND):
+            rc = mdb_txn_commit(txn)
+        else:
+            mdb_txn_abort(txn)
+    if rc == 0:
+        e.trees = trees
+    pthread_mutex_unlock(&e.lock)
+    return rc
+
+
+cdef inline bint misses_a_tree(lm_txn *t) noexcept nogil:
+    """Returns whether a writer has added a tree that this transaction can't use."""
+    cdef MDB_stat st
+    return (t.trees < TREE_COUNT and mdb_stat(t.txn, MAIN_DBI, &st) == 0
+            and st.ms_entries > <size_t>t.trees)
+
+
 # ---- transactions ------------------------------------------------------------------------------
 
 cdef int lm_begin_write(void *env, void **txn) noexcept nogil:
@@ -103,6 +151,7 @@ cdef int lm_begin_write(void *env, void **txn) noexcept nogil:
         free(t)
         return fail(e, rc, b"begin write")
     t.env = e
+    t.trees = e.trees
     t.writes = True
     e.writing = True
     txn[0] = t
@@ -114,6 +163,16 @@ cdef void close_cursors(lm_txn *t) noexcept nogil:
         lm_cursor_close(t.cursors)
 
 
+cdef int commit_new_trees(lm_txn *t) noexcept nogil:
+    """LMDB lets only one transaction of a process open trees, so new readers wait meanwhile."""
+    pthread_mutex_lock(&t.env.lock)
+    cdef int rc = mdb_txn_commit(t.txn)
+    if rc == 0:
+        t.env.trees = t.trees
+    pthread_mutex_unlock(&t.env.lock)
+    return rc
+
+
 cdef int lm_commit(void *txn) noexcept nogil:
     cdef lm_txn *t = <lm_txn *>txn
     cdef lm_env *e = t.env
@@ -122,7 +181,7 @@ cdef int lm_commit(void *txn) noexcept nogil:
         return ST_FAILED
     close_cursors(t)
     cdef uint64_t started = meter_now_ns()
-    cdef int rc = mdb_txn_commit(t.txn)
+    cdef int rc = mdb_txn_commit(t.txn) if t.trees == e.trees else commit_new_trees(t)
     COMMIT_TIME.observe(meter_now_ns() - started)
     free(t)
     e.writing = False
@@ -137,10 +196,21 @@ cdef void lm_abort(void *txn) noexcept nogil:
     free(t)
 
 
-cdef int renew(lm_env *e, lm_txn *t) noexcept nogil:
+cdef int renew(lm_env *e, lm_txn *t, int trees) noexcept nogil:
+    """Takes a snapshot. `trees` were open before this call."""
+    cdef int rc
+    t.trees = trees
     if t.txn != NULL:
-        return mdb_txn_renew(t.txn)
-    return mdb_txn_begin(e.env, NULL, MDB_RDONLY, &t.txn)
+        rc = mdb_txn_renew(t.txn)
+    else:
+        rc = mdb_txn_begin(e.env, NULL, MDB_RDONLY, &t.txn)
+    if rc or not misses_a_tree(t):
+        return rc
+    mdb_txn_reset(t.txn)
+    rc = open_existing(e)
+    if rc == 0 and e.trees == trees:
+        return mdb_txn_renew(t.txn)     # the other trees are not kvnode's
+    return rc or renew(e, t, e.trees)
 
 
 cdef int adopt_map(lm_env *e) noexcept nogil:
@@ -160,15 +230,16 @@ cdef int lm_begin_read(void *env, void **txn) noexcept nogil:
         return ST_FAILED
     pthread_mutex_lock(&e.lock)
     e.active_reads += 1
+    cdef int trees = e.trees
     cdef lm_txn *t = e.idle
     if t != NULL:
         e.idle = t.next
     pthread_mutex_unlock(&e.lock)
     if t == NULL:
         t = <lm_txn *>calloc(1, sizeof(lm_txn))
-    cdef int rc = renew(e, t) if t != NULL else ENOMEM
+    cdef int rc = renew(e, t, trees) if t != NULL else ENOMEM
     if rc == MDB_MAP_RESIZED:
-        rc = adopt_map(e) or renew(e, t)
+        rc = adopt_map(e) or renew(e, t, trees)
     if rc:
         if t != NULL and t.txn != NULL:
             mdb_txn_abort(t.txn)
@@ -212,7 +283,7 @@ cdef int lm_get(void *txn, int tree, kv_slice key, kv_slice *val) noexcept nogil
     cdef MDB_val k = to_val(key)
     cdef MDB_val v
     cdef int rc
-    if key.n == 0 or key.n > ST_KEY_MAX:
+    if key.n == 0 or key.n > ST_KEY_MAX or tree >= t.trees:
         return ST_NOTFOUND
     rc = mdb_get(t.txn, t.env.dbi[tree], &k, &v)
     if rc == MDB_NOTFOUND:
@@ -231,7 +302,8 @@ cdef int prepare_write(lm_txn *t, int tree, size_t key_bytes) noexcept nogil:
     if key_bytes == 0 or key_bytes > ST_KEY_MAX:
         return misuse(t, b"key is empty or longer than 511 bytes")
     if t.write_cursor[tree] == NULL:
-        rc = mdb_cursor_open(t.txn, t.env.dbi[tree], &t.write_cursor[tree])
+        rc = (open_more(t.env, t.txn, &t.trees, tree + 1, MDB_CREATE)
+              or mdb_cursor_open(t.txn, t.env.dbi[tree], &t.write_cursor[tree]))
         if rc:
             return fail_txn(t, rc, b"open cursor")
     return ST_OK
@@ -265,6 +337,8 @@ cdef int lm_delete(void *txn, int tree, kv_slice key) noexcept nogil:
     cdef lm_txn *t = <lm_txn *>txn
     cdef MDB_val k = to_val(key)
     cdef MDB_val v
+    if tree >= t.trees:
+        return ST_NOTFOUND
     if prepare_write(t, tree, key.n) != ST_OK:
         return ST_FAILED
     cdef int rc = mdb_cursor_get(t.write_cursor[tree], &k, &v, MDB_SET)
@@ -280,7 +354,9 @@ cdef int lm_delete(void *txn, int tree, kv_slice key) noexcept nogil:
 cdef int lm_cursor_open(void *txn, int tree, void **cur) noexcept nogil:
     cdef lm_txn *t = <lm_txn *>txn
     cdef lm_cur *c = <lm_cur *>calloc(1, sizeof(lm_cur))
-    cdef int rc = mdb_cursor_open(t.txn, t.env.dbi[tree], &c.cursor) if c != NULL else ENOMEM
+    cdef int rc = 0 if c != NULL else ENOMEM
+    if rc == 0 and tree < t.trees:
+        rc = mdb_cursor_open(t.txn, t.env.dbi[tree], &c.cursor)
     if rc:
         free(c)
         return fail_txn(t, rc, b"open cursor")
@@ -301,13 +377,14 @@ cdef void lm_cursor_close(void *cur) noexcept nogil:
         c.txn.cursors = c.next
     if c.next != NULL:
         c.next.prev = c.prev
-    mdb_cursor_close(c.cursor)
+    if c.cursor != NULL:
+        mdb_cursor_close(c.cursor)
     free(c)
 
 
 cdef int step(lm_cur *c, MDB_val key, MDB_cursor_op op, kv_slice *k, kv_slice *v) noexcept nogil:
     cdef MDB_val val
-    cdef int rc = mdb_cursor_get(c.cursor, &key, &val, op)
+    cdef int rc = mdb_cursor_get(c.cursor, &key, &val, op) if c.cursor != NULL else MDB_NOTFOUND
     c.ended = rc == MDB_NOTFOUND or (rc == 0 and not is_below(to_slice(key), c.end))
     if rc or c.ended:
         return ST_NOTFOUND if c.ended else fail_txn(c.txn, rc, b"cursor")
@@ -335,7 +412,7 @@ cdef uint64_t lm_used_bytes(void *txn) noexcept nogil:
     cdef MDB_stat st
     cdef uint64_t pages = 0
     cdef int i
-    for i in range(TREE_COUNT):
+    for i in range(t.trees):
         if mdb_stat(t.txn, t.env.dbi[i], &st) == 0:
             pages += st.ms_branch_pages + st.ms_leaf_pages + st.ms_overflow_pages
     return pages * t.env.page_bytes
@@ -344,7 +421,7 @@ cdef uint64_t lm_used_bytes(void *txn) noexcept nogil:
 cdef uint64_t lm_entries(void *txn, int tree) noexcept nogil:
     cdef lm_txn *t = <lm_txn *>txn
     cdef MDB_stat st
-    if mdb_stat(t.txn, t.env.dbi[tree], &st):
+    if tree >= t.trees or mdb_stat(t.txn, t.env.dbi[tree], &st):
         return 0
     return st.ms_entries
 
@@ -404,22 +481,19 @@ cdef class LmdbStore(Store):
         """Opens the trees. Writes only to create them in an empty environment."""
         cdef MDB_txn *txn
         cdef MDB_stat stat
-        cdef int i
-        cdef int rc = 0
-        cdef unsigned int flags = MDB_RDONLY
+        cdef int rc, trees = 0
         self.check(mdb_env_stat(self.lm.env, &stat), "stat")
         self.lm.page_bytes = stat.ms_psize
         if create and stat.ms_entries == 0:
-            flags = 0
-        self.check(mdb_txn_begin(self.lm.env, NULL, flags, &txn), "begin")
-        for i in range(TREE_COUNT):
-            rc = mdb_dbi_open(txn, TREE_NAMES[i], 0 if flags else MDB_CREATE, &self.lm.dbi[i])
+            self.check(mdb_txn_begin(self.lm.env, NULL, 0, &txn), "begin")
+            rc = open_more(&self.lm, txn, &trees, FIRST_TREES, MDB_CREATE)
             if rc:
                 mdb_txn_abort(txn)
-                if rc == MDB_NOTFOUND:
-                    raise CorruptionError(f"the database has no tree {TREE_NAMES[i]!r}", self.path)
-                self.check(rc, "open tree")
-        self.check(mdb_txn_commit(txn), "open trees")
+            self.check(rc or mdb_txn_commit(txn), "create trees")
+        self.check(open_existing(&self.lm), "open trees")
+        if self.lm.trees < FIRST_TREES:
+            text = f"the database has no tree {TREE_NAMES[self.lm.trees]!r}"
+            raise CorruptionError(text, self.path)
 
     cdef int need(self) except -1:
         if self.lm.env == NULL:
@@ -479,7 +553,10 @@ cdef class LmdbStore(Store):
         self.need()
         if lm_begin_read(&self.lm, &txn) != ST_OK:
             raise StoreError(f"{self.path}: {self.lm.error.decode()}")
-        cdef int rc = mdb_stat((<lm_txn *>txn).txn, self.lm.dbi[tree], &stat)
+        cdef int rc = 0
+        stat.ms_branch_pages = stat.ms_leaf_pages = 0
+        if tree < (<lm_txn *>txn).trees:
+            rc = mdb_stat((<lm_txn *>txn).txn, self.lm.dbi[tree], &stat)
         lm_end_read(txn)
         self.check(rc, "stat")
         return (stat.ms_branch_pages + stat.ms_leaf_pages) * self.lm.page_bytes

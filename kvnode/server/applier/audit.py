@@ -67,13 +67,16 @@ def log_request(index: int, kind: int, body: bytes, user: int, name: bytes, orig
 def log_members(index: int, old: MemberTable, new: MemberTable, context: bytes) -> None:
     """Logs what a configuration change did. The founders are not logged."""
     author = decode_author(context)
+    by = {**(_author_fields(author) if author else _AUTOMATIC), "index": index}
+    if old.format and new.format != old.format:
+        log.info("finished the upgrade", extra={"fields": {"format": new.format, **by}})
     for member in sorted(old.members.keys() | new.members.keys()) if old.members else ():
         before, after = old.members.get(member), new.members.get(member)
         if (message := _member_message(before, after)) and (row := after or before):
             fields = {
                 "member": f"{member:x}", "name": log_text(row.name.encode()),
                 "peer-urls": log_text(",".join(row.peer_urls).encode()), "learner": row.learner,
-                **(_author_fields(author) if author else _AUTOMATIC), "index": index}
+                **by}
             log.info(message, extra={"fields": fields})
 
 

@@ -19,6 +19,7 @@ from kvnode._core.storage.store_txn import TREE_META
 from kvnode.base.errors import DiskError
 from kvnode.base.failpoint import hit
 from kvnode.base.limits import KIB
+from kvnode.base.versions import check_format
 from kvnode.net.frames import ENTRY
 from kvnode.raft.configuration import decode_change
 from kvnode.raft.types import ENTRY_CONFIGURATION
@@ -26,6 +27,7 @@ from kvnode.server.applier import audit
 from kvnode.server.applier.pending import Entry
 from kvnode.state.debt import Debt
 from kvnode.state.members import MemberTable
+from kvnode.state.migrations import migrations_between
 from kvnode.storage.files import DiskFullError
 from kvnode.storage.flushed import APPLIED, applied_position
 from kvnode.storage.store import Opened
@@ -53,9 +55,10 @@ class OpenState:
 
     def load(self) -> None:
         """Loads the machine and the encoded member table, which is empty if none is stored."""
-        self.machine = self.load_machine(self.opened.store)
         with self.opened.store.begin_read() as txn:
             self.members = txn.get(TREE_META, b"members") or b""
+        check_format("the database", MemberTable.decode(self.members).format)
+        self.machine = self.load_machine(self.opened.store)
 
     def apply(self, batch: list[Entry], respond: bool) -> tuple[list[tuple[int, bytes]], bool]:
         """Applies entries in one transaction.
@@ -63,15 +66,17 @@ class OpenState:
         Returns the results per gateway incarnation (if `respond`), and whether the batch contained
         a membership change. With `respond`, it also logs who changed users, members and history.
         """
-        members, changes = None, []
+        members, changes, migrations = None, [], {}
         for index, _, entry in batch:
             if entry[_TYPE_OFFSET] == ENTRY_CONFIGURATION:
                 change = decode_change(bytes(entry[ENTRY.size :]))
                 old = MemberTable.decode(members or self.members)
                 members = (new := old.apply(change)).encode()
                 changes.append((index, old, new, change.context))
+                migrations[index] = migrations_between(old, new)
         data = batch[0][2] if len(batch) == 1 else b"".join([entry for _, _, entry in batch])
-        results = self.write(lambda machine: machine.apply(data, respond, members), len(data))
+        results = self.write(
+            lambda machine: machine.apply(data, respond, members, migrations), len(data))
         self.members = members or self.members
         self.freeing_debt.charge(self.machine.written_bytes)
         if respond:

@@ -141,6 +141,7 @@ class Consensus:
             self.node.read_index((peer, ReadBarrier.decode(message.payload).number))
         elif kind == Frame.MEMBERS:
             self.membership.on_table(message.payload)
+            self.entries.format = self.membership.table.format_in_force
         elif kind == Frame.CHANGE_MEMBER:
             self.membership.on_change(peer, message.payload)
         elif kind == Frame.SNAPSHOT_MADE:

@@ -25,6 +25,7 @@ from kvnode._core.shared.counters import APPLIED, COMMIT, SOLE, SharedCounters
 from kvnode.base.failpoint import armed, hit
 from kvnode.base.ids import MemberID
 from kvnode.base.limits import KIB
+from kvnode.base.versions import FORMAT_FIRST
 from kvnode.raft.codec import encode_message
 from kvnode.raft.configuration import encode_configuration
 from kvnode.raft.errors import ProposalRefusedError
@@ -64,6 +65,7 @@ class EntryPath:
         self.in_flight: list[tuple[Ready, int, int]] = []
         self.durable_number = 0                     # of the last Ready that has been synced
         self.small_bytes = SMALL_BYTES
+        self.format = FORMAT_FIRST                  # in force; the caller keeps it up to date
         self._quick = True                          # the last sync took less than QUICK_US
         self._unreachable: set[MemberID] = set()    # their bulk connection has dropped entries
 
@@ -81,7 +83,7 @@ class EntryPath:
         if not self._wal.reserve_space(size):
             return proposals.take(len(batches))
         try:
-            self._node.propose(merge(batches, self._wall_us() // 1000))
+            self._node.propose(merge(batches, self._wall_us() // 1000, self.format))
         except ProposalRefusedError:
             return []
         if armed:

@@ -27,11 +27,12 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from functools import partial
 
+from kvnode import __version__
 from kvnode._core.shared import metrics
 from kvnode.base import versions
 from kvnode.base.codes import Code
 from kvnode.base.config import Config
-from kvnode.base.errors import ConfigError, NewerFormatError, PeerError
+from kvnode.base.errors import ConfigError, PeerError
 from kvnode.base.ids import MemberID
 from kvnode.base.limits import LEARNERS_JOINING_MAX, MEMBERS_MAX
 from kvnode.base.ports import reachable_zmq_urls
@@ -51,6 +52,7 @@ from kvnode.raft.node import Node
 from kvnode.raft.types import Role
 from kvnode.server.consensus.member_links import MemberLinks
 from kvnode.server.consensus.starts import Starts
+from kvnode.server.consensus.upgrade import Upgrade
 from kvnode.server.identity import UNUSABLE
 from kvnode.server.loop import Loop
 from kvnode.server.process import EXIT_FATAL, EXIT_REMOVED, Start
@@ -78,10 +80,11 @@ class MemberRequest:
     author: bytes = b""
     sent_to: int = 0
     lost: float = 0.0       # when `sent_to` stopped being the leader
+    detail: bytes = b""     # of its refusal
 
     def reply(self, code: int, index: int = 0, member: int = 0) -> None:
         if self.send is not None:
-            self.send(MemberChanged(self.token, code, index, member).encode())
+            self.send(MemberChanged(self.token, code, index, member, self.detail).encode())
 
 
 def founders(start: Start) -> MemberTable:
@@ -92,15 +95,16 @@ def founders(start: Start) -> MemberTable:
 def first_table(start: Start) -> bytes:
     """Encode the members for entry 1, which must be identical on all founders.
 
-    Only a single founder can therefore include its own attributes.
+    Only a single founder can therefore include its own attributes, and choose the format.
     """
     members = list(founders(start).members.values())
-    if len(members) == 1:
-        members = [members[0]._replace(
-            client_urls=start.config.advertise_client_urls, zmq_urls=zmq_urls(start, members[0]),
-            format=versions.FORMAT,
-        )]
-    return encode_members(members)
+    if len(members) != 1:
+        return encode_members(members)
+    own = members[0]._replace(
+        client_urls=start.config.advertise_client_urls, zmq_urls=zmq_urls(start, members[0]),
+        format=versions.FORMAT, version=__version__,
+    )
+    return encode_members([own], format=versions.FORMAT)
 
 
 def zmq_urls(start: Start, own: Member) -> tuple[str, ...]:
@@ -144,6 +148,7 @@ class Membership:
         self.timeout = 2 * start.config.election_timeout / 1000
         self.promote_at = self.publish_at = 0.0
         self.ending = ""
+        self.upgrade = Upgrade(loop, node, members, starts.files, self.timeout)
         handlers = members.handlers
         handlers[PeerFrame.MEMBER_REQUEST] = self.on_forwarded
         handlers[PeerFrame.MEMBER_RESPONSE] = self.on_response
@@ -152,6 +157,7 @@ class Membership:
             handlers[PeerFrame.JOIN_REQUEST] = self.on_join_request
         handlers[PeerFrame.REMOVED] = partial(self.on_rejected, EXIT_REMOVED)
         handlers[PeerFrame.OLD_COPY] = partial(self.on_rejected, EXIT_FATAL)
+        handlers[PeerFrame.OLD_VERSION] = partial(self.on_rejected, EXIT_FATAL)
 
     # --- the table ------------------------------------------------------------------------------
 
@@ -160,11 +166,8 @@ class Membership:
         members = Members.decode(payload)
         index = members.applied_index
         if data := members.table:
-            known, self.table = self.table.format, MemberTable.decode(data)
-            if self.table.format > versions.FORMAT:
-                raise NewerFormatError("this cluster's data", self.table.format, versions.FORMAT)
-            if self.table.format > max(known, versions.FRAME_FORMAT_MIN):
-                log.info(f"all members read format {self.table.format}: it is written from now on")
+            self.table = MemberTable.decode(data)
+            self.upgrade.on_format(self.table.format_in_force)
         if not self.table_index:
             warn_if_moved(self.start, self.table)
         self.table_index = index
@@ -197,7 +200,7 @@ class Membership:
         urls = {m.id: m.peer_urls for m in table.values()}
         self.members.set_members(urls, listen=self.start.config.auto_join or bool(removed))
         if self.members.net is not None:
-            self.members.net.set_known(removed, self.starts.known, self.table.format)
+            self.members.net.set_known(removed, self.starts.known, self.table.format_in_force)
 
     def table_lags(self) -> bool:
         """Return whether Raft's configuration has a change that the table does not have yet."""
@@ -217,7 +220,7 @@ class Membership:
             net.reply(frame, PeerFrame.CLUSTER, self.table.encode())
 
     def on_rejected(self, status: int, frame: Incoming) -> None:
-        """Stop, because another member reports that this one no longer belongs to the cluster."""
+        """Stop, because another member reports that this one can't be part of the cluster."""
         if frame.route:     # a real refusal returns on the connection that this member opened
             raise PeerError("it refuses a frame that this member has not sent")
         if frame.sender not in self.node.configuration.members() and self.table_lags():
@@ -225,7 +228,12 @@ class Membership:
         if frame.kind == PeerFrame.OLD_COPY and frame.sender in self.members.admitted:
             raise PeerError("it has recorded this start, but now calls it an older copy: check "
                             "whether its data directory was replaced")
-        self.end(frame.payload[:300].decode(errors="replace"), status)
+        why = frame.payload[:300].decode(errors="replace")
+        if frame.kind == PeerFrame.OLD_VERSION:     # a newer kvnode can still use the directory
+            log.error(why)
+            self.end_process(status)
+        else:
+            self.end(why, status)
 
     def end(self, why: str, status: int = EXIT_REMOVED) -> None:
         """Fence the directory and exit. A removed member first sends its last messages."""
@@ -287,6 +295,7 @@ class Membership:
         """Pass on the leader's response to a forwarded request."""
         changed = MemberChanged.decode(frame.payload)
         if request := self.sent.pop(changed.token, None):
+            request.detail = changed.detail
             request.reply(changed.code, changed.index, changed.member)
 
     def enqueue(self, change: ChangeMember, send: Callable[[bytes], object]) -> None:
@@ -372,6 +381,8 @@ class Membership:
         if op == MemberOp.ADD:
             assert row is not None
             return self.try_add(request, row)
+        if op == MemberOp.FINISH_UPGRADE:
+            return self.try_finish(request)
         if known is None:
             return Code.MEMBER_NOT_FOUND
         if op == MemberOp.REMOVE:
@@ -392,8 +403,22 @@ class Membership:
             request, ChangeType.UPDATE,
             known._replace(name=row.name, client_urls=row.client_urls, zmq_urls=row.zmq_urls,
                            starts=later_start(row.starts, known.starts), format=row.format,
-                           backup=row.backup),
+                           version=row.version, backup=row.backup),
         )
+
+    def try_finish(self, request: MemberRequest) -> Code | None:
+        """Check and propose a newer format, if there is one. The result is as for `try_change`."""
+        verdict = self.upgrade.check(request, self.table)
+        if verdict is None:
+            return None
+        if verdict.refusal:
+            request.detail = verdict.refusal.encode()
+            return Code.NOT_UPGRADED
+        if verdict.format == self.table.format:
+            request.reply(Code.OK, self.table_index)
+            return Code.OK
+        request.member = self.start.member
+        return self.propose(request, ChangeType.UPDATE, None, format=verdict.format)
 
     def try_add(self, request: MemberRequest, row: Member) -> Code | None:
         """Check and propose the addition of a member. The result is as for `try_change`."""
@@ -460,11 +485,17 @@ class Membership:
 
     def propose(
         self, request: MemberRequest, kind: ChangeType, row: Member | None,
-        downgrade: str | None = None,
+        downgrade: str | None = None, format: int = 0,
     ) -> Code | None:
-        """Propose one change. Return None if Raft can't accept it yet."""
+        """Propose one change. Return None if Raft can't accept it yet.
+
+        The first change of a new cluster also chooses its format: the newest that all members read
+        which have responded. So a founder that never starts holds nothing back.
+        """
         node = self.node
-        context = encode_members([] if row is None else [row], downgrade=downgrade)
+        if not (format or self.table.format):
+            format = min([versions.FORMAT, *self.starts.formats.values()])
+        context = encode_members([] if row is None else [row], format=format, downgrade=downgrade)
         context += encode_author(request.author)
         change = Change(kind, MemberID(request.member))
         try:
@@ -521,7 +552,7 @@ class Membership:
                 return
 
     def publish(self, now: float) -> None:
-        """Publish this member's name, URLs, start count and format if the table's are outdated."""
+        """Publish this member's name, URLs, start count and version, if they have changed."""
         start = self.start
         row = self.table.members.get(start.member)
         if row is None or now < self.publish_at or self.table_index == self.checked_index:
@@ -531,7 +562,7 @@ class Membership:
         own = row._replace(
             name=config.name, client_urls=client_urls, zmq_urls=zmq_urls(start, row),
             starts=row.starts if len(self.table.members) == 1 else start.incarnation,
-            format=versions.FORMAT,
+            format=versions.FORMAT, version=__version__,
         )
         if own == row:
             self.checked_index = self.table_index

@@ -31,7 +31,8 @@ from kvnode.net.peer_frames import PeerFrame, StartAccepted, Started, later_star
 from kvnode.net.peer_header import Incoming
 from kvnode.net.senders import older_copy_text
 from kvnode.raft.node import Node
-from kvnode.server.consensus.member_links import MemberLinks, decoding
+from kvnode.server.consensus.member_links import MemberLinks
+from kvnode.server.data_directory import record_format, recorded_format
 from kvnode.server.identity import fence
 from kvnode.server.loop import Loop
 from kvnode.server.process import Layout, Start
@@ -44,7 +45,8 @@ CONNECTED_TIMEOUTS = 3      # election timeouts to wait for a member that is con
 
 
 class StartFiles:
-    """Stores the other members' starts, and this directory's fence. The simulator replaces it.
+    """Stores the other members' starts, and this directory's fence and format. The simulator
+    replaces it.
 
     A failed write is only logged. The member table has the starts too, and peers refuse again.
     """
@@ -68,6 +70,14 @@ class StartFiles:
     def fence(self, why: str) -> None:
         """Make all later starts of this directory fail. Blocking. Durability: on return."""
         _try(fence, self.layout, why)
+
+    def format(self) -> int:
+        """Return the newest format of which this directory may hold data."""
+        return recorded_format(self.layout)
+
+    def set_format(self, format: int) -> None:
+        """Set what `format` returns, unless the disk fails. Blocking. Durability: on return."""
+        _try(record_format, self.layout, format)
 
     def close(self) -> None:
         """Wait for the writes in the background."""
@@ -95,11 +105,11 @@ class Starts:
         self.files = files
         self.known = files.load()       # see `Senders.starts`
         self.checked: set[int] = set()  # the members that have accepted the first round
+        self.formats: dict[int, int] = {}   # the newest one that each of those can read
         self.waiting = True             # for the first round (invariant 2)
         self.since = loop.now           # the first response restarts the wait
         members.handlers[PeerFrame.STARTED] = self.on_started
-        members.handlers[PeerFrame.START_ACCEPTED] = decoding(
-            StartAccepted.decode, self.on_accepted)
+        members.handlers[PeerFrame.START_ACCEPTED] = self.on_accepted
 
     # --- this member's start --------------------------------------------------------------------
 
@@ -135,13 +145,14 @@ class Starts:
         if member not in self.members.admitted and not (record and self.waiting):
             self.members.send(member, PeerFrame.STARTED, self.own(record).encode(), urgent=True)
 
-    def on_accepted(self, member: int, accepted: StartAccepted) -> None:
-        net = self.members.net
+    def on_accepted(self, frame: Incoming) -> None:
+        accepted, member, net = StartAccepted.decode(frame.payload), frame.sender, self.members.net
         if accepted.incarnation != self.start.incarnation or not net or member not in net.reached():
             return
         if not self.checked:
             self.since = self.loop.now
         self.checked.add(member)
+        self.formats[member] = frame.sender_format
         if accepted.recorded and not self.waiting:
             self.members.admitted.add(member)
         elif self.waiting:

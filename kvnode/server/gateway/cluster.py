@@ -5,6 +5,7 @@ from __future__ import annotations
 from kvnode._core.shared.counters import CONSENSUS_LIVENESS, SharedCounters
 from kvnode.base.clock import monotonic_us
 from kvnode.base.limits import STALLED_SECONDS
+from kvnode.base.versions import FORMAT_FIRST
 from kvnode.net.frames import Members
 from kvnode.net.members import decode_table
 from kvnode.server.process import Start
@@ -21,8 +22,7 @@ class Cluster:
         self.counters = counters
         self.several = len(start.founders) > 1    # a single member never loses a message
         self.reported_leader = 0                  # 0 if there is none or consensus is down
-        self.format = 1
-        """The newest format that all members can read (base/versions)."""
+        self.format = FORMAT_FIRST                # in force
         self.is_learner = False
         self.is_joining = True
         """This member is waiting to become a voter, or does not know its role yet."""
@@ -44,7 +44,8 @@ class Cluster:
     def on_members(self, payload: bytes) -> None:
         """Handle a MEMBERS frame from consensus."""
         members = Members.decode(payload)
-        table, _, self.format, _, _ = decode_table(members.table)
+        table, _, format, _, _ = decode_table(members.table)
+        self.format = format or FORMAT_FIRST
         self.several = len(table) > 1
         own = next((row for row in table if row.id == self.member), None)
         self.is_learner = own is not None and own.learner

@@ -139,6 +139,7 @@ class Member:
             quarantined_peers=frozenset(flagged) - {self.member_id},
             downgrade=members.downgrade or "",
             backup=members.backup,
+            format=members.format or self.cluster.format,
             silences=silences,
         )
 
@@ -205,5 +206,6 @@ class Member:
         if changed.token in self.changes and self.counters.get(APPLIED) < changed.index:
             self.turns.loop.call_later(APPLIED_SECONDS, self.on_changed, changed)
         else:
-            self.changes.finish(changed.token, changed.code, changed.member)
+            result = changed.detail if changed.code else changed.member
+            self.changes.finish(changed.token, changed.code, result)
             self.turns.soon()

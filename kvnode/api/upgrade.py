@@ -1,0 +1,45 @@
+"""Handlers of kvnodepb.Upgrade. The rules are in server/consensus/upgrade."""
+
+from __future__ import annotations
+
+from google.protobuf.message import Message
+
+from kvnode.api.calls import Reply
+from kvnode.api.cluster import author
+from kvnode.api.node import Node
+from kvnode.base.codes import Code
+from kvnode.net.members import MemberOp
+from kvnode.proto import kvnodepb_pb2 as kvnodepb
+
+
+def status(node: Node, request: kvnodepb.UpgradeStatusRequest, reply: Reply) -> None:
+    """Report the format in force, and the version that each member last published."""
+
+    def respond() -> Message:
+        members = [
+            kvnodepb.MemberVersion(
+                ID=row.id, name=row.name, version=row.version, newest_format=row.format)
+            for row in node.members()]
+        return kvnodepb.UpgradeStatusResponse(
+            header=node.header(), format_in_force=node.facts().format, members=members)
+
+    if request.linearizable:
+        node.barrier(reply.then(respond))
+    else:
+        reply.run(respond)
+
+
+def finish(node: Node, request: Message, reply: Reply) -> None:
+    """Put the newest format in force, and respond once this member has applied that."""
+
+    def respond() -> Message:
+        return kvnodepb.UpgradeFinishResponse(
+            header=node.header(), format_in_force=node.facts().format)
+
+    def done(code: int, detail: bytes) -> None:
+        if code == Code.NOT_UPGRADED:
+            reply.settle(code, detail)
+        else:
+            reply.then(respond)(code)
+
+    node.change_member(MemberOp.FINISH_UPGRADE, 0, None, done, author(node, reply))

@@ -1,0 +1,67 @@
+"""The `upgrade` commands. docs/upgrading.md says how they are used."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from kvnode.base.codes import Code, Kind
+from kvnode.base.errors import RequestError, UncertainError
+from kvnode.cli.cluster_view import row_lines
+from kvnode.cli.fault import EXIT_FEATURE, EXIT_UNKNOWN, Fault
+from kvnode.cli.flags import Args, positional
+from kvnode.cli.kv import CONSISTENCY, is_serializable
+from kvnode.cli.session import client_command, connect, output
+from kvnode.client import results
+from kvnode.client.client import Client
+from kvnode.client.messages import message
+
+_HEAD = ("ID", "Name", "Version", "Newest Format", "Format In Force")
+FINISH_SECONDS = 15.0       # the leader waits for members that don't respond
+
+
+@client_command("", CONSISTENCY)
+def status(args: Args) -> None:
+    """Lists the version of each member, and the format in force.
+
+    With -w simple: id, name, version, its newest format, the format in force
+    A member that is down is listed with the version that it last ran.
+    """
+    positional(args, 0, "upgrade status accepts no arguments")
+    out = output(args, "fields")
+    body = message(not is_serializable(args.consistency))
+    with connect(args) as client:
+        response = _call(client, Kind.UPGRADE_STATUS, body)
+    rows = [(f"{m.id:x}", m.name, m.version or "unstarted", m.newest_format or "",
+             response.format_in_force) for m in response.members]
+    out.show(response, lambda _: row_lines(out, _HEAD, rows))
+
+
+@client_command()
+def finish(args: Args) -> None:
+    """Puts the newest format in force. After that, no member can go back to the old version.
+
+    It is refused unless every member is up and runs the new version. Repeating it is harmless.
+    """
+    positional(args, 0, "upgrade finish accepts no arguments")
+    out = output(args, "table", "fields")
+    with connect(args, timeout=FINISH_SECONDS) as client:
+        try:
+            response = _call(client, Kind.UPGRADE_FINISH, b"")
+        except UncertainError as error:
+            hint = "run it again, which is harmless; until it succeeds, let no member go back"
+            raise Fault(str(error), EXIT_UNKNOWN, hint) from None
+    out.show(response, f"Format {response.format_in_force} is in force, "
+                       "the newest that the members can write")
+
+
+upgrade = {"status": status, "finish": finish}
+
+
+def _call(client: Client, kind: Kind, body: bytes) -> Any:
+    try:
+        return results.decode(kind, client.call(kind, body, repeats=kind.request.repeats))
+    except RequestError as error:
+        if error.code != Code.UNKNOWN_KIND:
+            raise
+        raise Fault("`kvnode upgrade` needs a cluster of kvnode, and this server is not kvnode",
+                    EXIT_FEATURE, "`kvnode endpoint status` shows the version of etcd") from None

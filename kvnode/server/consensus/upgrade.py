@@ -1,0 +1,150 @@
+"""Decides whether a newer format may be put in force, for `kvnode upgrade finish`.
+
+The member table can't tell, because a member may have gone back to the old version since it last
+reported. So the leader asks all members, in two rounds:
+
+    check     Each member responds. The header of its frame has the newest format that it reads.
+    record    Each member writes the new format into its data directory, and responds. From then on
+              the old version refuses that directory (server/data_directory).
+
+server/consensus/membership then proposes a configuration change with the format. No other change
+comes between the rounds and this one. If a round fails, the members record the format in force
+again. One that misses this does so in the next check.
+
+Invariants:
+  1. A format is proposed only after every member has recorded it. So a member either goes back
+     first, and the upgrade is refused, or its old version is refused before it changes a file.
+  2. A member never records less than the format in force, or more than it can read.
+  3. Safety does not depend on the record. The applier and the other members refuse an old version
+     too (state/migrations, net/senders).
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, field
+from typing import NamedTuple
+
+from kvnode.base import versions
+from kvnode.net.members import Member
+from kvnode.net.peer_frames import PeerFrame, RecordFormat
+from kvnode.net.peer_header import Incoming
+from kvnode.raft.node import Node
+from kvnode.server.consensus.member_links import MemberLinks
+from kvnode.server.consensus.starts import StartFiles
+from kvnode.server.loop import Loop
+from kvnode.state.members import MemberTable
+
+RESEND_SECONDS = 0.2
+
+
+class Verdict(NamedTuple):
+    """The newest format of any member, and why it can't be put in force, if so."""
+
+    format: int
+    refusal: str = ""
+
+
+@dataclass
+class _Round:
+    request: object
+    question: RecordFormat
+    until: float
+    send_at: float = 0.0
+    formats: dict[int, int] = field(default_factory=dict)   # of the members that have responded
+
+
+class Upgrade:
+    """Runs both sides of the rounds. A member has `timeout` seconds to respond to one."""
+
+    def __init__(
+        self, loop: Loop, node: Node, members: MemberLinks, files: StartFiles, timeout: float
+    ) -> None:
+        self.loop = loop
+        self.node = node
+        self.members = members
+        self.files = files
+        self.timeout = timeout
+        self.in_force = versions.FORMAT_FIRST
+        self.round: _Round | None = None
+        self.rounds = 0
+        members.handlers[PeerFrame.RECORD_FORMAT] = self.on_question
+        members.handlers[PeerFrame.FORMAT_RECORDED] = self.on_response
+
+    # --- on every member ------------------------------------------------------------------------
+
+    def on_format(self, format: int) -> None:
+        """Learn the format in force. A new cluster has chosen it without the rounds."""
+        if format > self.in_force:
+            self.in_force = format
+            self.record(max(format, self.files.format()))
+
+    def record(self, format: int) -> bool:
+        """Write a format into the data directory (invariant 2). Return False if the disk fails."""
+        format = min(max(format, self.in_force), versions.FORMAT)
+        self.files.set_format(format)
+        return self.files.format() == format
+
+    def on_question(self, frame: Incoming) -> None:
+        question = RecordFormat.decode(frame.payload)
+        from_leader = (frame.sender, question.term) == (self.node.leader, self.node.term)
+        if from_leader and self.record(question.format):
+            self.members.send(frame.sender, PeerFrame.FORMAT_RECORDED, frame.payload, urgent=True)
+
+    # --- on the leader --------------------------------------------------------------------------
+
+    def check(self, request: object, table: MemberTable) -> Verdict | None:
+        """Advance the rounds for a request. Call it again for as long as it returns None.
+
+        `table` must contain all configuration changes of the log.
+        """
+        round, in_force = self.round, table.format_in_force
+        if round is None or round.request is not request or round.question.term != self.node.term:
+            round = self.start_round(request, table, in_force)
+        if table.members.keys() - round.formats.keys() and self.loop.now < round.until:
+            self.ask(round, table)
+            return None
+        rows, recorded = table.members.values(), round.question.format
+        newest = max(recorded, *(round.formats.get(row.id, row.format) for row in rows))
+        if newest == in_force:
+            return Verdict(newest)
+        if reasons := [why for row in rows if (why := _obstacle(row, round.formats, newest))]:
+            if recorded != in_force:
+                self.start_round(None, table, in_force)
+            return Verdict(newest, "; ".join(reasons))
+        if recorded == newest:
+            return Verdict(newest)
+        self.start_round(request, table, newest)
+        return self.check(request, table)
+
+    def start_round(self, request: object, table: MemberTable, format: int) -> _Round:
+        self.rounds += 1
+        question = RecordFormat(self.node.term, self.rounds, format)
+        self.round = round = _Round(request, question, self.loop.now + self.timeout)
+        if self.record(format):
+            round.formats[self.node.id] = versions.FORMAT
+        self.ask(round, table)
+        return round
+
+    def ask(self, round: _Round, table: MemberTable) -> None:
+        """Send the question to the members that have not responded, unless that was just done."""
+        if self.loop.now >= round.send_at:
+            round.send_at = self.loop.now + RESEND_SECONDS
+            question = round.question.encode()
+            for member in table.members.keys() - round.formats.keys() - {self.node.id}:
+                self.members.send(member, PeerFrame.RECORD_FORMAT, question, urgent=True)
+
+    def on_response(self, frame: Incoming) -> None:
+        round, question = self.round, RecordFormat.decode(frame.payload)
+        if round and question == round.question and frame.sender in self.members.last_seen:
+            round.formats[frame.sender] = frame.sender_format
+
+
+def _obstacle(member: Member, formats: dict[int, int], wanted: int) -> str:
+    """Return why this member keeps the cluster from the `wanted` format, or ""."""
+    who = f"{member.name} ({member.id:x})" if member.name else f"{member.id:x}"
+    if member.id not in formats:
+        silent = "does not respond, or can't write to its disk"
+        return f"member {who} {silent if member.version else 'has never started'}"
+    if formats[member.id] < wanted:
+        return f"member {who} reads formats up to {formats[member.id]}, not {wanted}"
+    return ""

@@ -1,0 +1,58 @@
+"""Tests that a migration runs once, at its entry, and in that entry's transaction."""
+
+from __future__ import annotations
+
+import pytest
+
+from kvnode._core.state.machine import Machine
+from kvnode._core.storage.store_txn import TREE_META, ReadTxn, WriteTxn
+from kvnode.base import versions
+from kvnode.base.errors import NewerFormatError
+from kvnode.net.frames import ENTRY
+from kvnode.raft.types import ENTRY_CONFIGURATION
+from kvnode.state.members import MemberTable
+from kvnode.state.migrations import MIGRATIONS, migrations_between
+from tests.ext.memory_store import MemStore
+from tests.oracle.requests import Group, Put
+from tests.support.state_machine import encode_entry
+
+ENTRIES = [encode_entry(1, 1, [Group([Put(b"a")])]), ENTRY.pack(2, 1, ENTRY_CONFIGURATION, 0),
+           encode_entry(3, 1, [Group([Put(b"b")])])]
+
+
+def note_revision(txn: WriteTxn) -> None:
+    txn.put(TREE_META, b"seen", (txn.get(TREE_META, b"seen") or b"") + (
+        txn.get(TREE_META, b"rev") or b""))
+
+
+@pytest.mark.parametrize("batches", [ENTRIES, [b"".join(ENTRIES)]])
+def test_it_sees_the_same_state_in_any_batch(batches: list[bytes]) -> None:
+    store = MemStore()
+    machine = Machine(store, 1, 1)
+    for batch in batches:
+        machine.apply(batch, False, None, {2: [note_revision]})
+    with ReadTxn(store) as txn:
+        assert txn.get(TREE_META, b"seen") == (2).to_bytes(8, "little") and machine.revision == 3
+
+
+def test_an_interrupted_one_leaves_nothing() -> None:
+    def fail(txn: WriteTxn) -> None:
+        raise MemoryError
+
+    store = MemStore()
+    with pytest.raises(MemoryError):
+        Machine(store, 1, 1).apply(b"".join(ENTRIES), False, None, {2: [note_revision, fail]})
+    with ReadTxn(store) as txn:
+        assert txn.get(TREE_META, b"seen") is None
+    assert Machine(store, 1, 1).applied_index == 0
+
+
+def test_those_of_all_skipped_formats_run(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(versions, "FORMAT", 91)
+    for format in (89, 91):
+        monkeypatch.setitem(MIGRATIONS, format, note_revision)
+    counts = [len(migrations_between(MemberTable(format=old), MemberTable(format=new)))
+              for old, new in ((88, 91), (89, 90), (90, 91), (91, 91))]
+    assert counts == [2, 0, 1, 0]
+    with pytest.raises(NewerFormatError, match=r"has format 92, .* up to 91"):
+        migrations_between(MemberTable(format=91), MemberTable(format=92))
