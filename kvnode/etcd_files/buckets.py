@@ -80,7 +80,7 @@ def small_buckets(txn: ReadTxn, founders: Iterable[Member]) -> dict[bytes, dict[
     learners = {"learners": [m.id for m in members if m.learner]} if len(voters) < len(members) \
         else {}
     index, term = _meta(txn, b"applied", _TWO)
-    compacted, *_, freed = _meta(txn, b"compact", _FOUR)
+    compacted, *cursor, _ = _meta(txn, b"compact", _FOUR)
     meta = {
         b"consistent_index": _u64(index),
         b"term": _u64(term),
@@ -92,7 +92,7 @@ def small_buckets(txn: ReadTxn, founders: Iterable[Member]) -> dict[bytes, dict[
     if compacted:
         # Without finishedCompactRev, etcd repeats the compaction when it starts.
         meta[b"scheduledCompactRev"] = _revision(compacted)
-        if freed >= compacted:
+        if cursor == [compacted, _AT_LIMIT]:
             meta[b"finishedCompactRev"] = _revision(compacted)
     alarms = decode_alarms(txn.get(TREE_META, b"alarms"))
     return {

@@ -49,11 +49,10 @@ cdef int index_write(const kv_store *ops, void *txn, kv_slice key, const Meta *m
 cdef bint write_version(const kv_store *ops, void *txn, KeyValue *kv, uint32_t sub, bint tombstone,
                         const Stamp *stamp, Meta *old, uint32_t *crc) except -1 nogil
 
-# Deletes the predecessor of `rec`. If `rec` is a tombstone below `limit`, deletes it too, and the
-# key's entry unless the key has a newer version. Returns how many records were due for deletion.
-# *removed tells whether the entry was deleted. `key` must not point into the store.
-cdef int free_version(const kv_store *ops, void *txn, kv_slice key, const Record *rec,
-                      uint64_t limit, bint *removed) except -1 nogil
+# Deletes a record with its chunks and what refers to it. The key's last tombstone takes the entry
+# with it: then it returns True. `key` must not point into the store.
+cdef bint free_version(const kv_store *ops, void *txn, kv_slice key,
+                       const Record *rec) except -1 nogil
 
 # Adds a record of depth 0 to TREE_HIST.
 cdef int hist_put(const kv_store *ops, void *txn, kv_slice key, uint64_t main,

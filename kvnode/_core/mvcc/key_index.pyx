@@ -386,35 +386,22 @@ cdef bint write_version(const kv_store *ops, void *txn, KeyValue *kv, uint32_t s
     return True
 
 
-cdef int delete_record(const kv_store *ops, void *txn, kv_slice key, uint64_t main,
-                       uint32_t sub) except -1 nogil:
-    """Deletes a record's chunks and what refers to it, unless the record is already gone."""
+cdef bint free_version(const kv_store *ops, void *txn, kv_slice key,
+                       const Record *rec) except -1 nogil:
     cdef uint8_t space[HIST_KEY_BYTES]
-    cdef Record rec
     cdef uint32_t chunk
-    if exists(read_head(ops, txn, main, sub, &rec)):
-        for chunk in range(record_chunks(&rec)):
-            must(ops.delete(txn, TREE_REVS, record_key(space, main, sub, chunk)))
-        if rec.depth == 0:
-            exists(ops.delete(txn, TREE_HIST, hist_key(space, key, main, sub)))
-        if rec.stamp.has_message:
-            must(release_message(ops, txn, main))
-
-
-cdef int free_version(const kv_store *ops, void *txn, kv_slice key, const Record *rec,
-                      uint64_t limit, bint *removed) except -1 nogil:
-    cdef bint obsolete = rec.flags & REC_TOMBSTONE != 0 and rec.main < limit
     cdef Meta m
-    removed[0] = False
-    if rec.prev_main:
-        delete_record(ops, txn, key, rec.prev_main, rec.prev_sub)
-    if obsolete:
-        # The entry must be removed before its record (invariant 2).
-        if exists(index_get(ops, txn, key, &m)) and m.mod_main == rec.main and m.mod_sub == rec.sub:
-            must(index_remove(ops, txn, key))
-            removed[0] = True
-        delete_record(ops, txn, key, rec.main, rec.sub)
-    return (rec.prev_main != 0) + obsolete
+    cdef bint is_last = (rec.flags & REC_TOMBSTONE != 0 and exists(index_get(ops, txn, key, &m))
+                         and m.mod_main == rec.main and m.mod_sub == rec.sub)
+    if is_last:
+        must(index_remove(ops, txn, key))       # before its record (invariant 2)
+    for chunk in range(record_chunks(rec)):
+        must(ops.delete(txn, TREE_REVS, record_key(space, rec.main, rec.sub, chunk)))
+    if rec.depth == 0:
+        exists(ops.delete(txn, TREE_HIST, hist_key(space, key, rec.main, rec.sub)))
+    if rec.stamp.has_message:
+        must(release_message(ops, txn, rec.main))
+    return is_last
 
 
 # --- history ------------------------------------------------------------------------------------
@@ -681,11 +668,13 @@ def write_all(WriteTxn txn not None, uint64_t main, list keys not None, bytes va
 
 
 def free(WriteTxn txn not None, uint64_t main, uint32_t sub, uint64_t compacted):
-    """Calls free_version for the record (main, sub), if it exists. Returns *removed."""
-    cdef bint removed = False
-    cdef Record rec
+    """Frees what the record (main, sub) makes due, if it exists. True: its key is gone."""
+    cdef Record rec, prev
     cdef kv_slice key
-    if exists(read_head(txn.ops, txn.txn, main, sub, &rec) or key_of_kv(rec.kv, &key)):
-        copy = bytes_of(key)
-        free_version(txn.ops, txn.txn, slice_of(copy), &rec, compacted, &removed)
-    return removed
+    if not exists(read_head(txn.ops, txn.txn, main, sub, &rec) or key_of_kv(rec.kv, &key)):
+        return False
+    copy = bytes_of(key)
+    if rec.prev_main and exists(read_head(txn.ops, txn.txn, rec.prev_main, rec.prev_sub, &prev)):
+        free_version(txn.ops, txn.txn, slice_of(copy), &prev)
+    return (rec.flags & REC_TOMBSTONE != 0 and main < compacted
+            and free_version(txn.ops, txn.txn, slice_of(copy), &rec))

@@ -1,17 +1,27 @@
 """Declarations of freeing.pyx."""
 
-from libc.stdint cimport int64_t, uint64_t
+from libc.stdint cimport int64_t, uint32_t, uint64_t
 
+from kvnode._core.bytes.buf cimport kv_buf
 from kvnode._core.state.requests cimport Exec
 
 cdef enum:
     RECORD_BYTES = 64          # what a record counts for in a debt, apart from its key and value
 
-# Returns whether anything is left to free up to `limit`.
-cdef bint freeing_pending(const Exec *x, uint64_t limit) noexcept nogil
+# The records that were found due after the cursor, and are not deleted yet. It starts as zeros, and
+# its owner frees `due`.
+ctypedef struct Window:
+    kv_buf due
+    size_t bytes_max
+    uint64_t end_main          # the next record to examine
+    uint32_t end_sub
+    bint is_complete           # collecting has ended
 
-# Examines about `budget` records in the transaction x.w.txn and deletes the versions they replaced.
-# The caller stores the position (x.cursor_*, x.freed) and commits. Returns the number deleted,
-# and adds the bytes of the examined records to *examined.
-cdef int64_t free_slice(Exec *x, uint64_t limit, uint64_t budget,
-                        uint64_t *examined) except -1 nogil
+# Returns whether anything is left to free up to `limit`.
+cdef bint freeing_pending(const Exec *x, const Window *window, uint64_t limit) noexcept nogil
+
+# Examines or deletes about `budget` records in the transaction x.w.txn. The caller stores the
+# position (x.cursor_*, x.freed) and commits. Returns the number deleted, and adds the work to
+# *paid. A whole pass pays the bytes of the records that it examines.
+cdef int64_t free_slice(Exec *x, Window *window, uint64_t limit, uint64_t budget,
+                        uint64_t *paid) except -1 nogil

@@ -1,54 +1,89 @@
+# distutils: language = c++
 """Freeing: deletes the records that a compaction made invisible, one slice at a time.
 
 machine.pyx runs each slice in its own write transaction, between batches. A pass scans TREE_REVS
 from the cursor up to `limit`. That is the compact revision, or less while an older one is read.
 
-    a record at r <= limit     its predecessor is deleted
-    a tombstone at r < limit   is deleted too, with the key's entry if there is no newer version
+    a record at r <= limit     its predecessor is due
+    a tombstone at r < limit   is due too, with the key's entry if there is no newer version
 
 A tombstone exactly at `limit` is kept, because a watch from that revision must see it. The next
 pass therefore scans that revision again.
+
+After random writes, the predecessors are spread over the whole tree. If they were deleted as they
+are found, every flush would rewrite most of its pages, which takes 3 s with a million keys. So
+slices first collect a *window* of due records, and then delete them oldest first. The window is
+only in memory, and the cursor passes it once it is empty. A new machine starts with small windows,
+so a restart repeats little.
 
 Invariants:
 1. After a slice, reads at revisions >= x.freed find everything. x.freed never exceeds `limit`.
 2. Freeing changes neither the state hash nor any response at a readable revision.
 3. A pass takes time linear in the number of records, however many versions a key has.
-4. Repeating a slice, after a crash for example, is harmless: missing records are skipped.
+4. Repeating a slice, after a crash for example, is harmless: missing records are skipped. A record
+   is deleted after its predecessor, so a new scan finds all that is left.
 
 The applier decides when to run a slice, and tracks which revisions are still being read.
 """
 
-from libc.stdint cimport uint8_t, uint32_t
-from libc.string cimport memcpy
+from libc.stdint cimport uint8_t
+from libcpp cimport bool
+from libcpp.algorithm cimport pop_heap, push_heap
 
-from kvnode._core.bytes.buf cimport kv_buf, kv_buf_clear, kv_buf_trim, kv_put_bytes, kv_slice
+from kvnode._core.bytes.buf cimport kv_buf_clear, kv_buf_trim, kv_put_bytes, kv_slice
 from kvnode._core.mvcc.counts cimport counter_remove, counter_trim
 from kvnode._core.mvcc.key_index cimport free_version
 from kvnode._core.mvcc.records cimport (
-    REC_KEY_BYTES, REC_TOMBSTONE, SCRATCH_KEEP, Record, check_memory, decode_record,
-    decode_record_key, key_of_kv, must, record_key,
+    REC_KEY_BYTES, REC_TOMBSTONE, Record, check_memory, decode_record, decode_record_key, exists,
+    key_of_kv, must, read_head, record_key,
 )
-from kvnode._core.mvcc.writer cimport next_key, push_key
 from kvnode._core.storage.store cimport TREE_REVS, Scan, scan_close, scan_next, scan_open
 
 cdef enum:
     BYTES_PER_UNIT = 16384     # a large record counts as several
+    WINDOW_BYTES_MIN = 16 << 10
+    WINDOW_BYTES_MAX = 8 << 20
+    SCAN_PART = 4              # finding a due record is about a quarter of the work
+
+ctypedef struct Due:
+    uint64_t main
+    uint32_t sub
+    uint32_t unpaid_bytes      # what its deletion pays of the debt
 
 
-cdef bint freeing_pending(const Exec *x, uint64_t limit) noexcept nogil:
-    if x.freed < limit or x.cursor_main < limit:
+cdef bint freeing_pending(const Exec *x, const Window *window, uint64_t limit) noexcept nogil:
+    if window.due.n or x.freed < limit or x.cursor_main < limit:
         return 1
     return x.cursor_main == limit and x.cursor_sub > 0
 
 
-cdef int collect(Exec *x, uint64_t limit, uint64_t budget, kv_buf *found,
-                 uint64_t *examined) except -1 nogil:
-    """Advances the cursor and appends (Record, u32 key length, key) for each record to act on."""
+# --- the window is a heap -------------------------------------------------------------------------
+
+cdef bool is_later(Due a, Due b) noexcept nogil:
+    return a.main > b.main or (a.main == b.main and a.sub > b.sub)
+
+
+cdef int push_due(kv_buf *heap, Due due) except -1 nogil:
+    kv_put_bytes(heap, &due, sizeof(Due))
+    check_memory(heap.err)
+    push_heap(<Due *>heap.p, <Due *>(heap.p + heap.n), &is_later)
+
+
+cdef int pop_oldest(kv_buf *heap, Due *due) except -1 nogil:
+    due[0] = (<Due *>heap.p)[0]
+    pop_heap(<Due *>heap.p, <Due *>(heap.p + heap.n), &is_later)
+    heap.n -= sizeof(Due)
+
+
+# --- slices ---------------------------------------------------------------------------------------
+
+cdef bint collect(Exec *x, Window *window, uint64_t budget, uint64_t *paid) except -1 nogil:
+    """Scans on from the window's end, and adds what is due. Returns whether the pass goes on."""
     cdef uint8_t space[REC_KEY_BYTES]
-    cdef kv_slice key = record_key(space, x.cursor_main, x.cursor_sub, 0)
+    cdef kv_slice key = record_key(space, window.end_main, window.end_sub, 0)
     cdef Scan scan = scan_open(x.w.ops, x.w.txn, TREE_REVS, key)
-    cdef uint64_t main, spent = 0
-    cdef uint32_t sub, chunk
+    cdef uint64_t main, spent = 0, limit = x.pass_limit
+    cdef uint32_t sub, chunk, size, share
     cdef bint obsolete
     cdef Record rec
     while scan_next(&scan):
@@ -56,49 +91,84 @@ cdef int collect(Exec *x, uint64_t limit, uint64_t budget, kv_buf *found,
         if main > limit:
             break
         if chunk == 0:
-            x.cursor_main = main
-            x.cursor_sub = sub
+            window.end_main = main
+            window.end_sub = sub
             # Never pause at (limit, 0), because that position means "done".
             if spent >= budget and (main < limit or sub > 0):
-                return must(scan_close(&scan))
+                must(scan_close(&scan))
+                return True
             must(decode_record(scan.value, main, sub, &rec))
-            examined[0] += RECORD_BYTES + (0 if rec.flags & REC_TOMBSTONE else rec.kv_bytes)
+            size = RECORD_BYTES + (0 if rec.flags & REC_TOMBSTONE else rec.kv_bytes)
             obsolete = rec.flags & REC_TOMBSTONE != 0 and main < limit
-            if obsolete or rec.prev_main:
-                must(key_of_kv(rec.kv, &key))
-                kv_put_bytes(found, &rec, sizeof(rec))
-                push_key(found, key)
+            # Every step pays a share, so that writes never wait for many slices in a row.
+            share = (size - size // SCAN_PART) // (1 + obsolete)
+            paid[0] += size - share * ((rec.prev_main != 0) + obsolete)
+            if rec.prev_main:
+                push_due(&window.due, Due(rec.prev_main, rec.prev_sub, share))
+            if obsolete:
+                push_due(&window.due, Due(main, sub, share))
             # A freed tombstone may be the prev of a newer record, so reads must not reach it.
-            x.freed = main + 1 if obsolete else main
+            x.freed = max(x.freed, main + 1 if obsolete else main)
         spent += 1 + scan.value.n // BYTES_PER_UNIT
-    x.cursor_main = x.freed = limit
-    x.cursor_sub = 0
-    return must(scan_close(&scan))
+    window.end_main = limit
+    window.end_sub = 0
+    x.freed = max(x.freed, limit)
+    must(scan_close(&scan))
+    return False
 
 
-cdef int64_t free_slice(Exec *x, uint64_t limit, uint64_t budget,
-                        uint64_t *examined) except -1 nogil:
-    cdef kv_buf *found = &x.w.keys
+cdef int64_t delete_oldest(Exec *x, Window *window, uint64_t budget,
+                           uint64_t *paid) except -1 nogil:
+    """Deletes about `budget` due records. Returns how many of them still existed."""
+    cdef kv_buf *copy = &x.w.keys
+    cdef uint64_t spent = 0
     cdef int64_t deleted = 0
-    cdef size_t at = 0
-    cdef bint removed
     cdef kv_slice key
     cdef Record rec
+    cdef Due due
+    while window.due.n and spent < budget:
+        pop_oldest(&window.due, &due)
+        paid[0] += due.unpaid_bytes
+        spent += 1
+        if exists(read_head(x.w.ops, x.w.txn, due.main, due.sub, &rec) or key_of_kv(rec.kv, &key)):
+            kv_buf_clear(copy)
+            kv_put_bytes(copy, key.p, key.n)
+            check_memory(copy.err)
+            key.p = copy.p
+            if free_version(x.w.ops, x.w.txn, key, &rec):
+                counter_remove(&x.w.counter, key)
+            spent += rec.kv_bytes // BYTES_PER_UNIT
+            deleted += 1
+    return deleted
+
+
+cdef int open_window(Exec *x, Window *window, uint64_t limit) except -1 nogil:
     if limit != x.pass_limit:
         # Tombstones exactly at the previous limit were kept, so scan that revision again.
         if x.cursor_main == x.pass_limit:
             x.cursor_sub = 0
         x.pass_limit = limit
-    kv_buf_clear(found)
-    collect(x, limit, budget, found, examined)
-    check_memory(found.err)
-    while at < found.n:
-        memcpy(&rec, found.p + at, sizeof(rec))
-        at += sizeof(rec)
-        key = next_key(found, &at)
-        deleted += free_version(x.w.ops, x.w.txn, key, &rec, limit, &removed)
-        if removed:
-            counter_remove(&x.w.counter, key)
+    window.end_main = x.cursor_main
+    window.end_sub = x.cursor_sub
+    window.is_complete = False
+
+
+cdef int64_t free_slice(Exec *x, Window *window, uint64_t limit, uint64_t budget,
+                        uint64_t *paid) except -1 nogil:
+    cdef int64_t deleted = 0
+    if not window.due.n:
+        open_window(x, window, limit)
+    if not window.is_complete:
+        window.is_complete = (limit != x.pass_limit or not collect(x, window, budget, paid)
+                              or window.due.n >= window.bytes_max)
+    if window.is_complete:
+        # Enough for all that one slice can collect: two for each record, and one more record.
+        deleted = delete_oldest(x, window, 2 * (budget + 1), paid)
+    if not window.due.n:
+        x.cursor_main = window.end_main
+        x.cursor_sub = window.end_sub
+        window.bytes_max = min(max(4 * window.bytes_max, <size_t>WINDOW_BYTES_MIN),
+                               <size_t>WINDOW_BYTES_MAX)
+        kv_buf_trim(&window.due, WINDOW_BYTES_MIN)
     counter_trim(&x.w.counter, x.w.txn, x.freed)
-    kv_buf_trim(found, SCRATCH_KEEP)
     return deleted

@@ -3,6 +3,7 @@
 from libc.stdint cimport uint8_t, uint64_t
 
 from kvnode._core.bytes.buf cimport kv_buf, kv_slice
+from kvnode._core.state.freeing cimport Window
 from kvnode._core.state.requests cimport Exec
 from kvnode._core.storage.store cimport Store
 
@@ -43,8 +44,9 @@ ctypedef struct Loop:
 cdef class Machine:
     cdef Store store
     cdef Loop loop
+    cdef Window window
     cdef bint dead
-    cdef readonly uint64_t examined_bytes     # by the last call of free_some
+    cdef readonly uint64_t paid_bytes         # by the last call of free_some
     cdef readonly list audited    # see `apply`
     cdef int check(self) except -1
     cdef int fail(self, error, str doing) except -1

@@ -16,7 +16,7 @@ class Machine:
     freed_revision: Final[int]
     stored_bytes: Final[int]
     written_bytes: Final[int]
-    examined_bytes: Final[int]
+    paid_bytes: Final[int]
     last_work: Final[int]
     state_hash: Final[int]
     session_count: Final[int]

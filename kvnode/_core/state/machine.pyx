@@ -523,6 +523,7 @@ cdef class Machine:
             kv_buf_free(&self.loop.outs[i].buf)
         free(self.loop.outs)
         kv_buf_free(&self.loop.outcome)
+        kv_buf_free(&self.window.due)
         exec_free(&self.loop.x)
 
     cdef int check(self) except -1:
@@ -586,24 +587,24 @@ cdef class Machine:
         cdef Loop *m = &self.loop
         cdef int64_t deleted = 0
         self.check()
-        self.examined_bytes = 0
+        self.paid_bytes = 0
         if m.x.w.compacted <= 0:
             return False
         cdef uint64_t limit = m.x.w.compacted
         if lowest_reading is not None and lowest_reading < limit:
             limit = lowest_reading
-        if not freeing_pending(&m.x, limit):
+        if not freeing_pending(&m.x, &self.window, limit):
             return False
         try:
             with nogil:
                 start(m)
-                deleted = free_slice(&m.x, limit, budget if budget else 1, &self.examined_bytes)
+                deleted = free_slice(&m.x, &self.window, limit, budget or 1, &self.paid_bytes)
                 store_compact(m)
                 must(commit(m))
         except BaseException as error:
             abort(m)
             self.fail(error, f"freeing at revision {m.x.cursor_main}")
-        cdef bint more = freeing_pending(&m.x, limit)
+        cdef bint more = freeing_pending(&m.x, &self.window, limit)
         meter_freed(m.started_ns, deleted, more)
         return more
 
@@ -669,7 +670,7 @@ cdef class Machine:
 
     @property
     def written_bytes(self):
-        """The size of the records that the last transaction wrote, counted like examined_bytes."""
+        """The size of the records that the last transaction wrote, counted like paid_bytes."""
         cdef const Writer *w = &self.loop.x.w
         return RECORD_BYTES * (w.puts + w.deletes) + w.put_bytes
 

@@ -90,7 +90,7 @@ class OpenState:
         """Runs `Machine.free_some`, and pays the debt with it. Errors: as for `write`."""
         more = self.write(lambda machine: machine.free_some(records, lowest_reading))
         if more:
-            self.freeing_debt.pay(self.machine.examined_bytes)
+            self.freeing_debt.pay(self.machine.paid_bytes)
         else:
             self.freeing_debt.clear()
         return more

@@ -4,12 +4,14 @@ from __future__ import annotations
 
 import random
 import struct
+from itertools import pairwise
 
 import pytest
 
 from kvnode._core.mvcc.ranges import RangeReader
 from kvnode._core.storage.store_txn import TREE_HIST, TREE_REVS
 from kvnode.base.codes import Code, Kind
+from kvnode.etcd_files.buckets import small_buckets
 from tests.ext.memory_store import MemStore
 from tests.oracle.requests import Compact, Delete, Group, Put, PutBatch, Range
 from tests.support.fsck import check_state, read_records
@@ -37,7 +39,7 @@ def test_key_with_many_versions_is_freed_in_linear_time() -> None:
     slices = 1
     while pair.machine.free_some(1_000):
         slices += 1
-    assert slices <= 21
+    assert slices <= 32
     with pair.store.begin_read() as txn:
         assert txn.entries(TREE_REVS) == 1
         assert txn.entries(TREE_HIST) <= 1
@@ -64,6 +66,55 @@ def test_resumes_at_every_record(budget: int) -> None:
     while pair.machine.free_some(budget):
         pair.open()
     check_state(pair.store, pair.model.mvcc, freed=True)
+
+
+def overwritten_at_random(seed: int) -> Pair:
+    """Returns 3,000 keys that were overwritten or deleted in a random order, and then compacted."""
+    pair = Pair(MemStore())
+    keys = [b"k%04d" % number for number in range(3_000)]
+    put_many(pair, *(Put(key, b"old") for key in keys))
+    random.Random(seed).shuffle(keys)
+    put_many(pair, *(Put(key, b"new") for key in keys))
+    pair.apply([[Group([Delete(b"k1", b"k2")])]])
+    put_many(pair, *(Put(key, b"newest") for key in keys[:500]))
+    compact(pair, pair.machine.revision)
+    return pair
+
+
+def test_scattered_records_are_deleted_oldest_first() -> None:
+    """Otherwise each flush would rewrite pages all over the tree."""
+    pair = overwritten_at_random(0)
+    left, deleted = set(read_records(pair.store)), []
+    while pair.machine.free_some(500):
+        gone = left - set(read_records(pair.store))
+        deleted += [sorted(gone)] if gone else []
+        left -= gone
+    in_order = [earlier[-1] < later[0] for earlier, later in pairwise(deleted)]
+    assert in_order.count(False) <= 2 < in_order.count(True)
+    check_state(pair.store, pair.model.mvcc, freed=True)
+
+
+@pytest.mark.parametrize("seed", range(3))
+def test_restarts_and_compactions_within_a_window_leave_nothing(seed: int) -> None:
+    rng = random.Random(seed)
+    pair = overwritten_at_random(seed)
+    while pair.machine.free_some(40, rng.choice([None] * 60 + [pair.machine.freed_revision])):
+        if rng.random() < 0.02:
+            pair.open()
+        elif rng.random() < 0.02:
+            put_many(pair, Put(b"k%04d" % rng.randrange(3_000), b"again"))
+            compact(pair, pair.machine.revision)
+    pair.free_all()
+    check_state(pair.store, pair.model.mvcc, freed=True)
+
+
+def test_a_snapshot_calls_a_compaction_finished_only_after_the_last_deletion() -> None:
+    pair = overwritten_at_random(0)
+    more = True
+    while more:
+        more = pair.machine.free_some(200)
+        with pair.store.begin_read() as txn:
+            assert (b"finishedCompactRev" in small_buckets(txn, [])[b"meta"]) != more
 
 
 def test_tombstone_at_the_compact_revision_is_kept() -> None:

@@ -114,10 +114,9 @@ def busy(tmp_path: Path) -> Iterator[Busy]:
 def test_a_compaction_is_freed_before_the_next_one(busy: Busy, requests: list[Request]) -> None:
     used = []
     for _ in range(5):
-        compacted = busy.machine.compact_revision
         waits = [busy.write(requests) for _ in range(20)]
-        assert busy.machine.freed_revision >= compacted
-        assert max(waits) <= 4, "the work is spread over the writes"
+        assert not busy.machine.free_some(1)
+        assert max(waits) <= 6, "the work is spread over the writes"
         used.append(busy.machine.used_bytes())
         busy.compact()
     assert max(used) < 1.5 * used[0]
@@ -134,7 +133,7 @@ def test_freeing_goes_on_under_load_after_a_restart(busy: Busy) -> None:
     busy.start()
     for _ in range(35):
         busy.write(puts())
-    assert busy.machine.freed_revision == busy.machine.compact_revision
+    assert not busy.machine.free_some(1)
 
 
 def test_freeing_goes_on_beside_requests_that_store_nothing(busy: Busy) -> None:
@@ -144,8 +143,8 @@ def test_freeing_goes_on_beside_requests_that_store_nothing(busy: Busy) -> None:
     busy.compact()
     busy.loop.clock_us = partial(next, count(step=5000))
     for _ in range(20):
-        assert busy.write([Delete(b"absent")]) <= 2, "the work is spread over the requests"
-    assert busy.machine.freed_revision == busy.machine.compact_revision
+        assert busy.write([Delete(b"absent")]) <= 3, "the work is spread over the requests"
+    assert not busy.machine.free_some(1)
 
 
 def test_a_defragmentation_catches_up_and_frees_meanwhile(busy: Busy) -> None:
