@@ -31,7 +31,7 @@ FORMAT_FIRST = 2
 """The format of the first release. A member writes it until it knows the format in force."""
 
 
-def check_format(what: str, format: int) -> None:
+def require_readable(what: str, format: int) -> None:
     """Raises NewerFormatError if this kvnode can't read `what`, which has this format."""
     if format > FORMAT:
         raise NewerFormatError(what, format, FORMAT)

@@ -41,7 +41,7 @@ from kvnode.base.versions import (
     ETCD_CLUSTER_VERSION,
     ETCD_STORAGE_VERSION,
     FORMAT_FIRST,
-    check_format,
+    require_readable,
 )
 from kvnode.net.members import Member, decode_members, decode_table
 from kvnode.proto import auth_pb2 as authpb
@@ -168,7 +168,7 @@ def read_heads(file: BoltReader) -> Heads:
             f"{file.path}: etcd {version} wrote it, but this kvnode only reads databases up to "
             f"version {ETCD_STORAGE_VERSION}; use a newer kvnode"
         )
-    check_format(file.path, int.from_bytes(meta.get(_FORMAT, b"")[:8], "big"))
+    require_readable(file.path, int.from_bytes(meta.get(_FORMAT, b"")[:8], "big"))
     scheduled = int.from_bytes(meta.get(b"scheduledCompactRev", b"")[:8], "big")
     finished = int.from_bytes(meta.get(b"finishedCompactRev", b"")[:8], "big")
     compacted = max(scheduled, finished)

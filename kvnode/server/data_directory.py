@@ -23,7 +23,7 @@ from glob import glob
 from pathlib import Path
 
 from kvnode.base.errors import ConfigError, DiskError
-from kvnode.base.versions import FORMAT_FIRST, check_format
+from kvnode.base.versions import FORMAT_FIRST, require_readable
 from kvnode.server.process import Layout
 from kvnode.storage.files import read_numbers, write_durably
 from kvnode.storage.log.log import Log
@@ -125,7 +125,7 @@ def record_format(layout: Layout, format: int) -> None:
 
 def refuse_newer_format(layout: Layout) -> None:
     """Raises NewerFormatError if this kvnode is too old for the directory."""
-    check_format(layout.data, recorded_format(layout))
+    require_readable(layout.data, recorded_format(layout))
 
 
 # --- the log's folder -----------------------------------------------------------------------------

@@ -35,7 +35,7 @@ from kvnode.base.config import Config
 from kvnode.base.errors import CallerError, ConfigError, DecodeError, DiskError
 from kvnode.base.limits import MEMBERS_MAX
 from kvnode.base.ports import SCHEMES, has_tls, parse_url
-from kvnode.base.versions import check_format
+from kvnode.base.versions import require_readable
 from kvnode.net.peer_endpoints import PeerEndpoints, with_host
 from kvnode.net.peer_frames import START_BYTES
 from kvnode.net.senders import WAS_REMOVED
@@ -164,7 +164,7 @@ def _ask_to_join(
 
 def adopt_format(layout: Layout, table: MemberTable) -> None:
     """Prepares an empty directory for the data of this cluster. Errors: NewerFormatError."""
-    check_format("the cluster", table.format)
+    require_readable("the cluster", table.format)
     if table.format:
         record_format(layout, table.format)
 

@@ -16,7 +16,7 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from kvnode._core.storage.store_txn import WriteTxn
-from kvnode.base.versions import check_format
+from kvnode.base.versions import require_readable
 from kvnode.state.members import MemberTable
 
 Migration = Callable[[WriteTxn], None]
@@ -27,6 +27,6 @@ MIGRATIONS: dict[int, Migration] = {}
 
 def migrations_between(old: MemberTable, new: MemberTable) -> list[Migration]:
     """Returns the migrations of a configuration change, in order. Errors: NewerFormatError."""
-    check_format("the cluster", new.format)
+    require_readable("the cluster", new.format)
     formats = range(old.format_in_force + 1, new.format_in_force + 1)
     return [MIGRATIONS[format] for format in formats if format in MIGRATIONS]

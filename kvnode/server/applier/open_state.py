@@ -19,7 +19,7 @@ from kvnode._core.storage.store_txn import TREE_META
 from kvnode.base.errors import DiskError
 from kvnode.base.failpoint import hit
 from kvnode.base.limits import KIB
-from kvnode.base.versions import check_format
+from kvnode.base.versions import require_readable
 from kvnode.net.frames import ENTRY
 from kvnode.raft.configuration import decode_change
 from kvnode.raft.types import ENTRY_CONFIGURATION
@@ -57,7 +57,7 @@ class OpenState:
         """Loads the machine and the encoded member table, which is empty if none is stored."""
         with self.opened.store.begin_read() as txn:
             self.members = txn.get(TREE_META, b"members") or b""
-        check_format("the database", MemberTable.decode(self.members).format)
+        require_readable("the database", MemberTable.decode(self.members).format)
         self.machine = self.load_machine(self.opened.store)
 
     def apply(self, batch: list[Entry], respond: bool) -> tuple[list[tuple[int, bytes]], bool]:

@@ -148,7 +148,7 @@ class Membership:
         self.timeout = 2 * start.config.election_timeout / 1000
         self.promote_at = self.publish_at = 0.0
         self.ending = ""
-        self.upgrade = Upgrade(loop, node, members, starts.files, self.timeout)
+        self.upgrade = Upgrade(loop, node, members, starts.files)
         handlers = members.handlers
         handlers[PeerFrame.MEMBER_REQUEST] = self.on_forwarded
         handlers[PeerFrame.MEMBER_RESPONSE] = self.on_response

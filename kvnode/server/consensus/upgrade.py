@@ -35,6 +35,7 @@ from kvnode.server.loop import Loop
 from kvnode.state.members import MemberTable
 
 RESEND_SECONDS = 0.2
+RESPONSE_SECONDS = 3.0      # for one round; a gateway gives up after at least 5
 
 
 class Verdict(NamedTuple):
@@ -54,16 +55,13 @@ class _Round:
 
 
 class Upgrade:
-    """Runs both sides of the rounds. A member has `timeout` seconds to respond to one."""
+    """Runs both sides of the rounds."""
 
-    def __init__(
-        self, loop: Loop, node: Node, members: MemberLinks, files: StartFiles, timeout: float
-    ) -> None:
+    def __init__(self, loop: Loop, node: Node, members: MemberLinks, files: StartFiles) -> None:
         self.loop = loop
         self.node = node
         self.members = members
         self.files = files
-        self.timeout = timeout
         self.in_force = versions.FORMAT_FIRST
         self.round: _Round | None = None
         self.rounds = 0
@@ -119,7 +117,7 @@ class Upgrade:
     def start_round(self, request: object, table: MemberTable, format: int) -> _Round:
         self.rounds += 1
         question = RecordFormat(self.node.term, self.rounds, format)
-        self.round = round = _Round(request, question, self.loop.now + self.timeout)
+        self.round = round = _Round(request, question, self.loop.now + RESPONSE_SECONDS)
         if self.record(format):
             round.formats[self.node.id] = versions.FORMAT
         self.ask(round, table)

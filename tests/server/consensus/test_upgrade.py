@@ -18,7 +18,6 @@ from kvnode.state.members import MemberTable
 
 OLD, NEW = versions.FORMAT, versions.FORMAT + 1
 TABLE = MemberTable.of(Member(n, f"n{n}", (), format=NEW, version="9") for n in (1, 2, 3))
-TIMEOUT = 2.0
 
 
 @dataclass
@@ -47,7 +46,7 @@ class Three:
             node: Any = SimpleNamespace(id=n, leader=1, term=5)
             links: Any = SimpleNamespace(handlers={}, last_seen=self.reads,
                                          send=partial(self.send, n))
-            self.members[n] = Upgrade(self.loop, node, links, self.files[n], TIMEOUT)
+            self.members[n] = Upgrade(self.loop, node, links, self.files[n])
 
     def send(self, sender: int, to: int, kind: int, payload: bytes, urgent: bool) -> None:
         self.frames.append((to, Incoming(sender, kind, payload, b"", self.reads[sender])))
