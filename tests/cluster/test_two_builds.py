@@ -5,7 +5,9 @@ The second build has next_format.patch. It adds a field to the entries and a tre
 
 from __future__ import annotations
 
+import os
 import subprocess
+import sys
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -17,7 +19,13 @@ from kvnode.base.versions import FORMAT
 from kvnode.storage.layout import folder_of
 from tests.cluster.nemesis import Trial, trial
 from tests.support import cluster, live_database, next_build
-from tests.support.catch_up import KEPT_BYTES, first_index, generation, short_log_cluster, wait_until
+from tests.support.catch_up import (
+    KEPT_BYTES,
+    first_index,
+    generation,
+    short_log_cluster,
+    wait_until,
+)
 from tests.support.cluster import Cluster
 from tests.support.commands import ok
 from tests.support.next_build import NEXT_VERSION, look
@@ -92,7 +100,7 @@ def cut_logs(made: Trial, nodes: list[Node]) -> None:
     last = max(made.cluster.status(node).raftIndex for node in nodes)
     with Client(nodes[0].endpoint, timeout=60) as client:
         def is_cut() -> bool:
-            client.txn([version("absent") > 0], [put("absent", bytes(KEPT_BYTES // 8))])
+            client.txn(version("absent") > 0, then=[put("absent", bytes(KEPT_BYTES // 8))])
             return all(first_index(node) > last + 1 for node in nodes)
 
         wait_until(is_cut)
@@ -118,7 +126,13 @@ def check_finished(nodes: list[Node]) -> None:
         refused_untouched(node)
 
 
-@pytest.mark.slow(seconds=90)
+@pytest.mark.slow(seconds=30)
+def test_a_new_tree_is_absent_until_a_write_commits(tmp_path: Path, new: Build) -> None:
+    subprocess.run([sys.executable, "-m", "tests.cluster.new_tree", tmp_path], check=True,
+                   env=os.environ | new)
+
+
+@pytest.mark.slow(seconds=60)
 def test_one_member(tmp_path: Path, new: Build) -> None:
     with trial("one", lambda: Cluster(tmp_path, 1, "--flush-interval=1h"), timeout=60) as made:
         (node,) = made.cluster.nodes
@@ -158,7 +172,7 @@ def test_one_member(tmp_path: Path, new: Build) -> None:
         assert b"after".hex() in look(restored)["merges"]
 
 
-@pytest.mark.slow(seconds=150)
+@pytest.mark.slow(seconds=100)
 def test_three_members(tmp_path: Path, new: Build) -> None:
     with trial("three", lambda: short_log_cluster(tmp_path), timeout=60) as made:
         a, b, c = nodes = made.cluster.nodes

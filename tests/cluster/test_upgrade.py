@@ -8,6 +8,7 @@ from __future__ import annotations
 import re
 import shlex
 import shutil
+import signal
 import urllib.request
 from contextlib import closing
 from pathlib import Path
@@ -59,6 +60,11 @@ def wait_status(node: Node, in_force: int, *formats: int) -> None:
 
     wait_until(lambda: newest() == [*formats])
     assert status(node)["format_in_force"] == in_force
+
+
+def status_index(node: Node) -> int:
+    with Client(node.endpoint, timeout=60) as client:
+        return client.status().raft_index
 
 
 def test_one_member_goes_back_until_the_finish(tmp_path: Path) -> None:
@@ -121,6 +127,26 @@ def test_only_root_finishes_and_a_new_node_starts_in_the_newest_format(tmp_path:
             ok(kvnode("--user=root:r", *at, "finish"))
     use(OLD, node)
     refused_untouched(node)
+
+
+@pytest.mark.slow(seconds=15)
+def test_a_finish_without_a_response_is_unknown(tmp_path: Path) -> None:
+    with Node(tmp_path) as node:
+        assert isinstance(node, Node)
+        replace(NEW, node)
+        wait_status(node, OLD, NEW)
+        index = status_index(node)
+        node.signal_processes(signal.SIGSTOP, "applier")
+        done = ask(node, "upgrade", "finish")
+        assert done.status == 7 and "run it again" in done.err, done.err
+        wait_until(lambda: status_index(node) > index)
+        node.kill()     # the entry is in the log, and was never applied
+    use(OLD, node)
+    refused_untouched(node)
+    use(NEW, node)
+    with node:
+        wait_status(node, NEW, NEW)
+        ok(finish(node))
 
 
 @pytest.mark.slow(seconds=5)
