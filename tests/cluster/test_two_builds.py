@@ -132,7 +132,7 @@ def test_a_new_tree_is_absent_until_a_write_commits(tmp_path: Path, new: Build) 
                    env=os.environ | new)
 
 
-@pytest.mark.slow(seconds=60)
+@pytest.mark.slow(seconds=50)
 def test_one_member(tmp_path: Path, new: Build) -> None:
     with trial("one", lambda: Cluster(tmp_path, 1, "--flush-interval=1h"), timeout=60) as made:
         (node,) = made.cluster.nodes
@@ -172,7 +172,7 @@ def test_one_member(tmp_path: Path, new: Build) -> None:
         assert b"after".hex() in look(restored)["merges"]
 
 
-@pytest.mark.slow(seconds=100)
+@pytest.mark.slow(seconds=80)
 def test_three_members(tmp_path: Path, new: Build) -> None:
     with trial("three", lambda: short_log_cluster(tmp_path), timeout=60) as made:
         a, b, c = nodes = made.cluster.nodes

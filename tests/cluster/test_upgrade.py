@@ -169,8 +169,8 @@ def test_the_finish_waits_for_every_member(tmp_path: Path) -> None:
         cluster.start([c, a])       # founders of both versions choose the old format
         b.start()
         wait_status(a, OLD, OLD, NEW, NEW)
-        for url in (a.endpoint, b.address, c.address):
-            said = kvnode(f"--endpoints={url}", "upgrade", "finish").err
+        for node in cluster.nodes:
+            said = finish(node, grpc=node is not a).err
             assert re.search(rf"version: member n2 \(\w+\) reads formats up to {OLD}, not {NEW}\n"
                              "Hint: start the new", said), said
 

@@ -9,6 +9,7 @@ from pathlib import Path
 from typing import Any
 
 from kvnode.base.versions import FORMAT
+from kvnode.cli.fault import EXIT_UNKNOWN
 from kvnode.cli.main import run
 from tests.support.commands import Done, ok
 from tests.support.node import Node
@@ -24,9 +25,10 @@ def kvnode(*words: object) -> Done:
     return Done(status, out.buffer.getvalue(), err.getvalue())     # type: ignore[attr-defined]
 
 
-def ask(node: Node, *words: object) -> Done:
+def ask(node: Node, *words: object, grpc: bool = False) -> Done:
     """Runs a client command against one node."""
-    return kvnode(f"--endpoints={node.endpoint}", "--command-timeout=60s", *words)
+    url = node.address if grpc else node.endpoint
+    return kvnode(f"--endpoints={url}", "--command-timeout=60s", *words)
 
 
 def status(node: Node) -> dict[str, Any]:
@@ -34,10 +36,10 @@ def status(node: Node) -> dict[str, Any]:
     return dict(json.loads(ok(ask(node, "upgrade", "status", "-w", "json"))))
 
 
-def finish(node: Node) -> Done:
+def finish(node: Node, grpc: bool = False) -> Done:
     """Runs `upgrade finish`, and again while an election leaves the outcome unknown."""
     for _ in range(10):
-        if (done := ask(node, "upgrade", "finish")).status != 7:
+        if (done := ask(node, "upgrade", "finish", grpc=grpc)).status != EXIT_UNKNOWN:
             break
     return done
 
