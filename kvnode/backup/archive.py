@@ -34,7 +34,7 @@ from typing import BinaryIO
 from kvnode.backup.encryption import Keys
 from kvnode.backup.packing import SUFFIX, PackedFiles, is_encrypted
 from kvnode.backup.storage import Storage
-from kvnode.base.errors import CorruptionError, check_format
+from kvnode.base.errors import CorruptionError, require_format
 from kvnode.base.limits import MIB
 
 FORMAT = 1
@@ -79,7 +79,7 @@ class Backup:
 def _decode_manifest(name: str, data: bytes) -> Backup:
     """Errors: ValueError, TypeError, KeyError or RecursionError (4); CallerError (5)."""
     row = json.loads(data)
-    check_format(name + _MANIFEST, row["format"], FORMAT)
+    require_format(name + _MANIFEST, row["format"], FORMAT)
     backup = Backup(**{**row, "parts": tuple(row["parts"])})
     numbers = (backup.taken, backup.revision, backup.compacted, backup.keys, backup.bytes,
                backup.users)

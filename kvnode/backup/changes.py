@@ -35,7 +35,7 @@ from typing import NamedTuple, TypeVar
 from kvnode.backup.archive import HISTORY, Archive
 from kvnode.backup.packing import SUFFIX
 from kvnode.backup.storage import Storage
-from kvnode.base.errors import CorruptionError, DecodeError, check_format
+from kvnode.base.errors import CorruptionError, DecodeError, require_format
 from kvnode.base.times import to_ms
 from kvnode.client.messages import message
 from kvnode.client.results import Event, GrantResult, Result
@@ -187,7 +187,7 @@ def read_changes(archive: Archive, file: ChangeFile) -> Changes:
         head = _Head.decode(data)
     except DecodeError as error:
         raise CorruptionError(f"this file is malformed ({error})", file.name) from None
-    check_format(file.name, head.format, FORMAT)
+    require_format(file.name, head.format, FORMAT)
     if head.label != file.label:
         raise CorruptionError("this file was stored under another name", file.name)
     return Changes(file, file.first, file.last, data, {one.id: one.ttl for one in head.leases})

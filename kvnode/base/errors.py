@@ -74,7 +74,7 @@ class NewerFormatError(CallerError):
                          "start the newer kvnode again")
 
 
-def check_format(what: str, found: int, known: int) -> None:
+def require_format(what: str, found: int, known: int) -> None:
     """Raises NewerFormatError or ConfigError unless `what` has the one format that is read."""
     if found > known:
         raise NewerFormatError(what, found, known)

@@ -17,7 +17,7 @@ from msgspec import Struct, field
 
 from kvnode import __version__
 from kvnode._core.loadgen.tally import WRONG
-from kvnode.base.errors import ConfigError, check_format
+from kvnode.base.errors import ConfigError, require_format
 from kvnode.loadgen.workload import Workload
 
 FORMAT = 2
@@ -176,7 +176,7 @@ def read_run(path: Path) -> Run:
     """Reads a saved run. Errors: OSError, CallerError."""
     data = path.read_bytes()
     try:
-        check_format(str(path), msgspec.json.decode(data, type=_Version).format, FORMAT)
+        require_format(str(path), msgspec.json.decode(data, type=_Version).format, FORMAT)
         return msgspec.json.decode(data, type=Run)
     except msgspec.DecodeError as error:
         raise ConfigError(f"{path} was not written by `kvnode bench --save`: {error}") from None

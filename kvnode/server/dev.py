@@ -28,7 +28,7 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 from pathlib import Path
 
-from kvnode.base.errors import CallerError, ConfigError, check_format
+from kvnode.base.errors import CallerError, ConfigError, require_format
 from kvnode.base.folders import names_in
 from kvnode.base.ports import CLIENT_PORT, PEER_PORT, ZMQ_PORT
 from kvnode.server.banner import command
@@ -118,7 +118,7 @@ def open_plan(folder: Path, nodes: int | None, base_port: int | None) -> tuple[P
 def _read_plan(path: Path, nodes: int | None, port: int | None) -> Plan:
     try:
         raw = json.loads(path.read_text())
-        check_format(str(path), raw["format"], FORMAT)
+        require_format(str(path), raw["format"], FORMAT)
         plan = Plan(path.parent, int(raw["nodes"]), int(raw["base_port"]), str(raw["token"]))
     except (ValueError, KeyError, TypeError) as error:
         raise CallerError(f"{path} is damaged ({error}): choose another --data-dir") from None

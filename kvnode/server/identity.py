@@ -49,7 +49,6 @@ from kvnode.storage.whole_file import whole_file
 log = logging.getLogger("supervisor")
 
 FORMAT = 2
-"""The format of identity.json, and of the directory's other files that carry no version."""
 JOIN_SECONDS = 10.0
 RETRY_SECONDS = 0.2
 CONNECT_SECONDS = 2.0    # a member that accepts no connection in this time is skipped

@@ -32,7 +32,7 @@ from typing import NamedTuple
 from kvnode._core.bytes.crc32c import crc32c
 from kvnode._core.storage.lmdb_store import LmdbStore
 from kvnode._core.storage.store_txn import TREE_META, ReadTxn
-from kvnode.base.errors import CorruptionError, check_format
+from kvnode.base.errors import CorruptionError, require_format
 from kvnode.storage.files import write_durably
 
 FLUSHED = "flushed"
@@ -59,7 +59,7 @@ class Flushed(NamedTuple):
         body, crc = data[:-4], int.from_bytes(data[-4:], "little")
         if len(body) < 12 or not body.startswith(MAGIC) or crc32c(body) != crc:
             raise CorruptionError("the position of the last flush is damaged", path)
-        check_format(path, int.from_bytes(body[8:12], "little"), VERSION)
+        require_format(path, int.from_bytes(body[8:12], "little"), VERSION)
         if len(body) != BODY.size:
             raise CorruptionError("the position of the last flush has a wrong header", path)
         return Flushed(*BODY.unpack(body)[2:])
