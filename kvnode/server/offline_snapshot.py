@@ -45,7 +45,7 @@ def save_stopped(data_dir: str, path: Path) -> int:
         database, generation = open_database(Layout(data_dir, "").state)
         store = LayeredStore(database, registry, generation, TABLE_BYTES, random_u64())
         with closing(store):
-            revision = _apply_log(store, wal)
+            revision = apply_log(store, wal).revision
             with store.begin_read() as txn, whole_file(path) as file:
                 exporter = Exporter(txn, small_buckets(txn, ()), database.release)
                 exporter.plan()
@@ -57,8 +57,8 @@ def save_stopped(data_dir: str, path: Path) -> int:
     return revision
 
 
-def _apply_log(store: LayeredStore, wal: Log) -> int:
-    """Applies the entries that the database lacks, and returns the revision after them."""
+def apply_log(store: LayeredStore, wal: Log) -> Machine:
+    """Applies the entries that the database lacks, and returns the machine after them."""
     machine = Machine(store, wal.state.member_id, wal.state.cluster_id)
     if machine.applied_index < wal.state.snapshot_index or not wal.last_index:
         raise CallerError("this member was stopped while it received the cluster's data: use "
@@ -72,4 +72,4 @@ def _apply_log(store: LayeredStore, wal: Log) -> int:
             machine.apply(entry, False, table.encode(), {index: migrations_between(old, table)})
         else:
             machine.apply(entry, respond=False)
-    return machine.revision
+    return machine

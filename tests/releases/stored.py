@@ -1,0 +1,157 @@
+"""Reads what a release has left in tests/data/VERSION, and compares today's code with it.
+
+Callers: record.py writes these files once, and test_releases.py checks them from then on.
+
+    files.tar.xz   data/            the directory of a node that was killed
+                   member-snapshot  its database, as it would be sent to another member
+                   backup/          from `kvnode backup`
+                   archive/         from `kvnode backup --follow`, encrypted to archive.key
+    numbers.txt    the numbers of the protocols: see `numbers`
+    expected.json  "replay": see `replay`. The other items are conversations: see `play`.
+"""
+
+from __future__ import annotations
+
+import hashlib
+from collections.abc import Collection, Iterable, Iterator
+from contextlib import closing
+from pathlib import Path
+from typing import Any
+
+from google.protobuf.descriptor import Descriptor
+from google.protobuf.message import Message
+from google.protobuf.message_factory import GetMessageClass
+
+from kvnode._core.state.machine import Machine
+from kvnode._core.storage.layered_store import LayeredStore
+from kvnode.base.codes import Code, Kind
+from kvnode.base.protocol import Opcode, State
+from kvnode.net import frames, peer_frames
+from kvnode.net.members import MemberOp
+from kvnode.net.payload import Payload
+from kvnode.proto import POOL, auth_pb2, kv_pb2, kvnodepb_pb2, rpc_pb2
+from kvnode.raft import types as raft
+from kvnode.server.consensus.lease_routing import ANSWER_FRAMES
+from kvnode.server.offline_snapshot import apply_log
+from kvnode.server.quorum_recovery import entries_after, stopped_log
+from kvnode.storage.store import open_database
+from kvnode.storage.table_registry import TableRegistry
+from tests.support.binding import Binding
+from tests.support.node import Node
+from tests.support.process import free_ports
+
+Step = dict[str, Any]
+
+VOLATILE = frozenset({
+    *(f"etcdserverpb.ResponseHeader.{name}" for name in ("cluster_id", "member_id", "raft_term")),
+    *(f"kvnodepb.HelloOk.{name}" for name in (
+        "server_version", "cluster_id", "member_id", "leader", "token", "credit_bytes")),
+    "etcdserverpb.AuthenticateResponse.token", "etcdserverpb.LeaseTimeToLiveResponse.TTL",
+    "kvnodepb.Member.clientURLs", "kvnodepb.Member.zmqURLs",
+    "kvnodepb.MemberVersion.version", "kvnodepb.MemberVersion.newest_format",
+})
+"""These fields depend on the version, the machine, the moment, or a restore."""
+SHOWN_BYTES_MAX = 60
+SHOWN_ITEMS_MAX = 30
+
+
+def node_on(data_dir: Path, *flags: str, **env: str) -> Node:
+    """Returns a node for a stored directory. It needs none of the ports that it had then."""
+    (port,) = free_ports(1)
+    return Node(data_dir, f"--listen-peer-urls=http://127.0.0.1:{port}", "--bcrypt-cost=4",
+                *flags, env=env)
+
+
+def numbers() -> Iterator[str]:
+    """Yields a line for each number that clients or other members rely on."""
+    for enum in Opcode, State, Kind, peer_frames.PeerFrame, peer_frames.ChunkState, MemberOp:
+        yield from (f"{enum.__name__}.{name} = {one:d}" for name, one in enum.__members__.items())
+    yield from (f"Code.{code.name} = {code:d}, gRPC status {code.status[0]:d}" for code in Code)
+    for pair in ANSWER_FRAMES.items():      # followers forward these to the leader
+        yield ", ".join(f"Frame.{one.name} = {one:d}" for one in map(frames.Frame, pair))
+    yield from (f"raft.{name} = {value}" for name, value in vars(raft).items()
+                if name.isupper() and type(value) is int)
+    for payload in Payload.__subclasses__():
+        if payload.__module__ == peer_frames.__name__ or payload in (
+                frames.ChangeMember, frames.MemberChanged, frames.LeaseQuery, frames.LeaseAnswer):
+            fields = " ".join(payload.__annotations__)
+            yield f"{payload.__name__} = {payload._numbers.format} {fields}"
+    for module in auth_pb2, kv_pb2, rpc_pb2, kvnodepb_pb2:
+        for message in module.DESCRIPTOR.message_types_by_name.values():
+            yield from _fields(message)
+
+
+def _fields(message: Descriptor) -> Iterator[str]:
+    for field in message.fields:
+        named = field.message_type or field.enum_type
+        yield (f"{field.full_name} = {field.number}, {'repeated ' * field.is_repeated}"
+               f"{named.full_name if named else f'type {field.type}'}")
+        for value in field.enum_type.values if field.enum_type else ():
+            yield f"{field.full_name}.{value.name} = {value.number}"
+
+
+def replay(data_dir: Path) -> dict[str, Any]:
+    """Applies a stopped node's log to its database, in memory. Returns what that has changed.
+
+    The members of a mixed cluster must reach the same state hash, or they count as corrupt.
+    """
+    with stopped_log(str(data_dir)) as wal, closing(TableRegistry()) as registry:
+        database, generation = open_database(data_dir / "member" / "state")
+        with closing(LayeredStore(database, registry, generation, 1 << 28, 1)) as store:
+            flushed = Machine(store, wal.state.member_id, wal.state.cluster_id).revision
+            machine = apply_log(store, wal)
+            formats = {data[0] for _, _, kind, data in entries_after(wal, wal.first_index - 1)
+                       if kind == raft.ENTRY_NORMAL and data}
+            return {"flushed_revision": flushed, "revision": machine.revision,
+                    "state_hash": machine.state_hash, "entry_formats": sorted(formats)}
+
+
+def play(node: Node, steps: Iterable[Step], lines: Collection[str]) -> Iterator[Step]:
+    """Sends the steps over one native connection. Yields each with the replies that it gets now.
+
+    A step has `what` for the reader, the frames to `send` in hex, and its `replies`. A reply has
+    the `id` of its request, unless it is a message of its own. Its body counts only if it has a
+    protobuf `type`. As for a client of that release, fields that are not in `lines` don't count.
+    """
+    known = {line.partition(" ")[0] for line in lines} - VOLATILE
+    with closing(Binding(node.endpoint)) as binding:
+        for step in steps:
+            for frame in step["send"]:
+                binding.socket.send(bytes.fromhex(frame))
+            yield step | {"replies": [_receive(binding, one, known) for one in step["replies"]]}
+
+
+def _receive(binding: Binding, wanted: Step, known: set[str]) -> Step:
+    reply: Step
+    if "id" in wanted:
+        code, state, body = binding.message(wanted["id"])
+        reply = {"id": wanted["id"], "code": code, "state": state}
+        if code not in (Code.OK, Code.APPLIED):
+            return reply
+    else:
+        opcode, _, body = binding.next_reply()
+        reply = {"opcode": opcode}
+        if opcode != Opcode.HELLO_OK:
+            return reply | {"body": body[: 4 if opcode == Opcode.ERROR else None].hex()}
+    if name := wanted.get("type"):
+        message = GetMessageClass(POOL.FindMessageTypeByName(name)).FromString(body)
+        reply |= {"type": name, "body": _describe(message, known)}
+    return reply
+
+
+def _describe(value: Any, known: set[str]) -> str:
+    """Returns a message as one line. What is long appears as its length and its hash."""
+    if isinstance(value, Message):
+        return "{" + ", ".join(f"{field.name}: {_describe(inner, known)}"
+                               for field, inner in value.ListFields()
+                               if field.full_name in known) + "}"
+    if isinstance(value, bytes):
+        return repr(value)[1:] if len(value) <= SHOWN_BYTES_MAX else _digest(len(value), value)
+    if isinstance(value, int | str):
+        return repr(value)
+    text = ", ".join(_describe(item, known) for item in value)
+    return f"[{text}]" if len(value) <= SHOWN_ITEMS_MAX else _digest(len(value), text.encode())
+
+
+def _digest(length: int, data: bytes) -> str:
+    return f"<{length}, SHA-256 {hashlib.sha256(data).hexdigest()[:16]}>"
