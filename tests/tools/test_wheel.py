@@ -132,6 +132,7 @@ def test_the_examples_of_the_readme_run(dist: Path, tmp_path: Path) -> None:
         for code in PYTHON.findall(README):
             installed.check("python", "-c", code.replace("127.0.0.1:2379", address))
         installed.check("kvnode", *BENCH.split())
+        installed.check("kvnode", "defrag")     # the package `lmdb` must fit the bundled library
         installed.check_ui()
         native = f"--endpoints=tcp://127.0.0.1:{zmq_port}"
         assert installed.check("kvnode", native, "get", "/report") == "/report\ndone\n"
