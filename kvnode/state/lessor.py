@@ -18,7 +18,9 @@ Invariants:
      for which it was loaded.
   3. A batch of revokes is proposed when the one before it has been applied, so other writes take
      turns with them. While expiry is behind, grants enlarge the next batch (state/debt), so they
-     can't outrun it. A revoke is repeated within a term only if its proposal was refused.
+     can't outrun it. A revoke is repeated within a term only if its proposal was refused, or
+     if it was applied without effect, as under a CORRUPT alarm. A repeat of one that is only slow
+     could end a later lease with the same id.
   4. The log never holds a shorter remaining time than a later response promised. If a lease has
      one, its keep-alives are answered only after a checkpoint of 0 was applied.
 
@@ -51,7 +53,8 @@ GRACE_US = 1_000_000
 
 
 class Work(NamedTuple):
-    """A batch to propose. Pass it to `not_proposed` if the proposal is refused."""
+    """A batch to propose. Pass it to `not_proposed` if the proposal is refused, and to
+    `on_applied` once its events have arrived."""
 
     batch: bytes
     ids: list[int]
@@ -95,6 +98,7 @@ class Lessor:
         self._batch = _Batch()
         self._debt = Debt()
         self._rows: list[bytes] = []
+        self._applied: list[int] = []       # leases whose revoke was applied since the last batch
 
     # --- time
 
@@ -137,6 +141,7 @@ class Lessor:
         self._batch = _Batch()
         self._debt.clear()
         self._rows.clear()
+        self._applied.clear()
 
     def load(self, txn: ReadTxn, start: bytes, count_max: int, now: int) -> bytes | None:
         """Loads a slice of the stored leases. Returns the key to continue at, or None if done."""
@@ -216,6 +221,8 @@ class Lessor:
             return []
         count_max = last.next_count() + self._debt.owed
         self._debt.clear()
+        self.expired -= self.clock.not_proposed(self._applied)      # those that are still there
+        self._applied.clear()
         ended = self.clock.due(time, count_max)
         self._batch = _Batch(len(ended), len(ended) == count_max, time)
         return ended
@@ -230,6 +237,11 @@ class Lessor:
         body = encode_checkpoints(points)
         batch = build_batch([{"requests": [(int(Kind.LEASE_CHECKPOINT), body)]}])
         return Work(batch, [lease for lease, _ in points], False)
+
+    def on_applied(self, work: Work) -> None:
+        """Makes those revokes due again that had no effect."""
+        if work.expires:
+            self._applied += work.ids
 
     def not_proposed(self, work: Work) -> None:
         """Makes the work due again after its proposal was refused."""

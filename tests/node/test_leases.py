@@ -21,6 +21,7 @@ from kvnode.client.client import Client
 from kvnode.client.results import decode
 from tests.support.etcd import find, why_missing
 from tests.support.node import Node
+from tests.support.node_storage import metric
 from tests.support.outcomes import start
 
 SHAPES: dict[str, dict[str, str]] = {
@@ -94,6 +95,15 @@ def test_expiry_deletes_all_keys_in_one_revision(node: Node) -> None:
         with pytest.raises(RequestError) as refused:
             client.put(b"d", b"v", lease=lease.id)
         assert refused.value.code == Code.LEASE_NOT_FOUND
+
+
+def test_a_lease_that_expires_under_a_corrupt_alarm_ends_afterwards(one: Node) -> None:
+    with Client(one.endpoint, timeout=60) as client:
+        lease = client.grant(2)
+        client.alarms("ACTIVATE", "CORRUPT", lease.header.member_id)
+        until(lambda: metric(one, "etcd_debugging_server_lease_expired_total") > 0, 60)
+        client.alarms("DEACTIVATE", "CORRUPT", lease.header.member_id)
+        until(lambda: client.time_to_live(lease.id).ttl == -1, 30)
 
 
 def test_basic_lease_operations(node: Node) -> None:

@@ -238,6 +238,15 @@ def test_a_batch_without_effect_delays_the_next_one_only_for_a_while() -> None:
     assert [len(world.tick()) for _ in range(BATCH_US_MAX // TICK)][-2:] == [0, 1]
 
 
+def test_a_revoke_is_repeated_only_after_it_was_applied_without_effect() -> None:
+    world = overdue(1)
+    (work,) = world.lessor.work(world.now)
+    assert not any(world.tick() for _ in range(2 * BATCH_US_MAX // TICK))
+    world.lessor.on_applied(work)
+    assert world.keep(*work.ids) == [0]
+    assert world.tick() == work.ids and world.lessor.expired == 1
+
+
 def test_a_rejected_batch_is_due_again() -> None:
     world = World()
     world.grant(7, 1)

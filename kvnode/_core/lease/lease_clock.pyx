@@ -238,14 +238,20 @@ cdef class LeaseClock:
         return found
 
     def not_proposed(self, ids):
-        """Makes revokes or clearing checkpoints due again after their proposal was refused."""
+        """Makes revokes or clearing checkpoints due again after their proposal was refused.
+
+        Returns the number of those revokes.
+        """
         cdef Slot *s
+        cdef size_t revokes = 0
         for id in ids:
             s = self.find(id)
             if s != NULL:
                 if s.revoking:
                     schedule(&self.expiries, s.expiry, s)
+                    revokes += 1
                 s.revoking = s.clearing = False
+        return revokes
 
     def checkpoints(self, int64_t now, Py_ssize_t count_max):
         """Returns (id, remaining seconds) for the long leases whose checkpoint is due."""

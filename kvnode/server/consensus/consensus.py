@@ -296,7 +296,7 @@ class Consensus:
         if refused := self.disk.take_refused(self.proposals) + self.entries.propose(self.proposals):
             self.refuse(refused)
         if self.leases.proposed:
-            self.leases.forget_appended()
+            self.leases.note_appended()
 
     def take_readies(self) -> None:
         """Handle Raft's Readies until it has no more. raft/__init__.py has the rules."""

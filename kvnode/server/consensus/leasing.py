@@ -22,6 +22,7 @@ Invariants:
 from __future__ import annotations
 
 import logging
+from collections import deque
 from collections.abc import Callable
 from typing import TYPE_CHECKING
 
@@ -73,6 +74,7 @@ class LeaseKeeper:
         self.snapshot: ReadTxn | None = None
         self.load_at = b""
         self.proposed: dict[int, Work] = {}      # by id of the batch, until it is in the log
+        self.appended: deque[tuple[int, Work]] = deque()    # with its index, until it is applied
         self.liveness_slots = range(GATEWAY_LIVENESS, GATEWAY_LIVENESS + start.config.gateways)
 
     # --- frames ---------------------------------------------------------------------------------
@@ -178,6 +180,7 @@ class LeaseKeeper:
         self.lessor.reset()
         self.term = 0
         self.empty = False
+        self.appended.clear()
         if self.proposed:
             # Don't forward revocations to the next leader, which may keep these leases alive.
             self.proposals.keep(lambda _, batch: id(batch) not in self.proposed)
@@ -199,10 +202,18 @@ class LeaseKeeper:
             if request.kind == Frame.KEEP_ALIVE and not request.renewed:
                 lessor.renew(request.query.ids, now, count=False)
                 request.renewed = True
+        while self.appended and self.appended[0][0] <= self._known_index():
+            lessor.on_applied(self.appended.popleft()[1])
         if lessor.clock.count:
             for work in lessor.work(now):
                 self._propose(work)
         self._publish_counts()
+
+    def _known_index(self) -> int:
+        """Return a log index up to which all lease events have arrived."""
+        applied = self.counters.get(APPLIED)   # read first, because it is stored after LEASES
+        reported = self.reported or 0
+        return max(applied, reported) if reported >= self.counters.get(LEASES) else reported
 
     def turn(self) -> None:
         """Start a quorum round for new requests, and answer those whose round is done."""
@@ -252,10 +263,11 @@ class LeaseKeeper:
         self.proposals.add(None, work.batch)
         self.proposed[id(work.batch)] = work
 
-    def forget_appended(self) -> None:
-        """Stop tracking the batches that have left the queue for the log."""
+    def note_appended(self) -> None:
+        """Note the batches that have just left the queue for the log's last entry."""
         waiting = {id(batch) for _, batch in self.proposals.waiting}
-        self.proposed = {key: work for key, work in self.proposed.items() if key in waiting}
+        for key in self.proposed.keys() - waiting:
+            self.appended.append((self.node.log.last_index, self.proposed.pop(key)))
 
     def refused(self, batch: bytes) -> None:
         """Make the work of a refused batch due again."""
