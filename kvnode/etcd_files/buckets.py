@@ -232,7 +232,8 @@ def fill_store(
     Blocking. Errors: CorruptionError, DiskError, CallerError.
     """
     heads = read_heads(file)
-    newest, state_hash = Importer(store, store.release).run(file, upto, changes)
+    importer = Importer(store, store.release)
+    newest, state_hash = importer.run(file, upto, changes)
     newest = max(newest, heads.revision_min)
     if upto and not heads.revision_min <= upto <= newest:
         raise CallerError(f"revision {upto} is not in {file.path}: it holds {heads.revision_min} "
@@ -251,6 +252,8 @@ def fill_store(
         txn.put(TREE_META, b"applied", _TWO.pack(index, term))
         txn.put(TREE_META, b"rev", _TWO.pack(revision, epoch)[: 8 if epoch == 2 else 16])
         txn.put(TREE_META, b"hash", state_hash.to_bytes(8, "little"))
+        if bump:
+            importer.pass_time(txn, revision - bump, revision)
         if compacted:
             txn.put(TREE_META, b"compact", _FOUR.pack(*rows))
         txn.put(TREE_META, b"alarms", _alarms(file))

@@ -35,6 +35,7 @@ def test_a_snapshot_and_a_recovery_include_the_unflushed_log(tmp_path: Path) -> 
         with Client(node.endpoint, timeout=30) as client:
             client.put("a", "1")
             client.put("b", "2")
+            written = client.get("b", stamps=True).stamp.time
         with pytest.raises(CallerError, match="in use"):
             saved()
         node.kill()
@@ -44,6 +45,7 @@ def test_a_snapshot_and_a_recovery_include_the_unflushed_log(tmp_path: Path) -> 
         assert saved() == (3 + REVISION_BUMP, 2)
         node.start()
         with Client(node.endpoint, timeout=30) as client:
+            assert client.revision_at(written) == 3 + REVISION_BUMP
             assert client.put("c", "3").header.revision == 4 + REVISION_BUMP
             assert client.get("a").mod_revision == 2
             with pytest.raises(CompactedError), client.watch("a", start_revision=53) as watch:

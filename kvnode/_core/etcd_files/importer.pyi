@@ -2,6 +2,7 @@ from collections.abc import Callable, Iterable
 
 from kvnode._core.etcd_files.bolt_reader import BoltReader
 from kvnode._core.storage.store import Store
+from kvnode._core.storage.store_txn import WriteTxn
 
 class KeyTable: ...
 
@@ -16,3 +17,4 @@ class Importer:
     def run(
         self, file: BoltReader, upto: int, changes: Iterable[object] = ()
     ) -> tuple[int, int]: ...
+    def pass_time(self, txn: WriteTxn, revision: int, raised: int) -> None: ...

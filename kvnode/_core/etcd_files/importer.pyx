@@ -244,6 +244,12 @@ cdef class Importer:
         self.add_bucket(file.walk(b"kvnode"), Importer.add_session)
         return self.revision, self.w.hash
 
+    def pass_time(self, WriteTxn txn not None, uint64_t revision, int64_t raised):
+        """Gives the time of `revision`, the last one imported, to the one that it is raised to."""
+        if revision == self.stamped:        # otherwise it has no record
+            timeline_add(&self.w.timeline, raised, 0, raised)
+            self.check(timeline_store(&self.w.timeline, self.w.ops, txn.txn))
+
     cdef WriteTxn begin(self):
         cdef WriteTxn txn = WriteTxn(self.store)
         self.w.txn = txn.txn

@@ -8,6 +8,9 @@ An era covers the times from its first revision to its last, and the newest era 
 that two eras cover is ambiguous. Within an era, a binary search of the records finds the revision.
 Revisions without a time, which come from etcd, form eras that cover nothing.
 
+A recovery or a restore raises the revision and compacts up to it. That revision has no record. It
+has the keys of the one before it, so it takes that one's time, and starts the only era.
+
 TREE_META "timeline" holds a u32 CRC-32C of the rest, then the eras as in timeline.pxd. Example: the
 clock was set back from 13:05 to 12:05 before revision 9. The times 13:00 to 13:05 are ambiguous:
 
@@ -64,6 +67,10 @@ cdef void drop_oldest(Timeline *t) noexcept nogil:
 cdef void timeline_add(Timeline *t, uint64_t revision, uint64_t time_ms,
                        int64_t compacted) noexcept nogil:
     cdef uint64_t last = t.eras[t.count - 1].high_ms if t.count else 0
+    if <int64_t>revision == compacted:      # a recovery or a restore
+        t.eras[0] = Era(revision, last, last)
+        t.count, t.dirty = 1, True
+        return
     if time_ms == last:
         return
     t.dirty = True
@@ -158,16 +165,21 @@ cdef class RevisionFinder:
                 found = era
         if found == ERAS_MAX:
             return CODE_TIME_TOO_OLD
-        return code_of(self.search(
-            reader, time_ms, max(t.eras[found].first, reader.heads.compacted),
-            t.eras[found + 1].first - 1 if found + 1 < t.count else reader.heads.revision,
-            revision))
+        cdef int64_t first = t.eras[found].first
+        revision[0] = 0
+        rc = self.search(
+            reader, time_ms, max(first, reader.heads.compacted),
+            t.eras[found + 1].first - 1 if found + 1 < t.count else reader.heads.revision, revision)
+        if rc == REC_NONE and revision[0] == first == reader.heads.compacted:
+            return CODE_OK      # it has no record, but the era has its time
+        return code_of(rc)
 
     cdef int search(self, RangeReader reader, uint64_t time_ms, uint64_t low, uint64_t high,
                     int64_t *revision) noexcept nogil:
         """Searches [low, high]. Returns REC_NONE if the answer is not certain to be there.
 
-        A revision without a record has no time. A restore or a recovery leaves one at `low`.
+        A restore or a recovery leaves no record at `low`. If the answer can only be that revision,
+        it is set in spite of REC_NONE.
         """
         cdef uint64_t middle, middle_ms, below = low - 1
         cdef int rc

@@ -69,7 +69,7 @@ from kvnode._core.mvcc.counts cimport counter_flush
 from kvnode._core.state.freeing cimport RECORD_BYTES, free_slice, freeing_pending
 from kvnode._core.mvcc.ranges cimport AT_LIMIT_BIT, Heads, read_heads, read_numbers
 from kvnode._core.mvcc.records cimport REC_CORRUPT, check_memory, exists, must, raise_for
-from kvnode._core.mvcc.timeline cimport timeline_load, timeline_store
+from kvnode._core.mvcc.timeline cimport timeline_add, timeline_load, timeline_store
 from kvnode._core.mvcc.txn_executor cimport too_large
 from kvnode._core.mvcc.writer cimport (
     EVENT_COMPACT, EVENT_MALFORMED, EVENT_REPEATED, Writer, fold_event,
@@ -308,6 +308,7 @@ cdef int apply_configuration(Loop *m, const uint8_t *p, size_t n) except -1 with
     if n > 1 and p[1] & codes.CHANGE_REPLACES:
         m.x.w.revision += <int64_t>limits.REVISION_BUMP
         m.x.w.compacted = m.x.w.revision
+        timeline_add(&m.x.w.timeline, m.x.w.revision, 0, m.x.w.compacted)
         m.x.compact_dirty = True
         m.x.budget.stored = 0
         fold_event(&m.x.w.hash, EVENT_COMPACT, m.x.w.revision, 0, 0, NULL, 0)

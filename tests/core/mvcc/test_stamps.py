@@ -249,6 +249,14 @@ def test_fsck_finds_every_damaged_or_missing_text_and_a_leaked_message() -> None
     assert findings(TREE_REVS, (2 << 64).to_bytes(16, "big"), None)
 
 
+def exported(store: Store) -> dict[bytes, Any]:
+    with store.begin_read() as txn:
+        exporter = Exporter(txn, small_buckets(txn, []), lambda: None)
+        exporter.plan()
+        with opened(exporter.read(1 << 30)) as file:
+            return {name: [row[:2] for row in file.walk(name)] for name in file.buckets}
+
+
 def imported(folder: Path, buckets: dict[bytes, Any], **options: int) -> LmdbStore:
     store = LmdbStore(folder, 1 << 26)
     with opened(build(buckets)) as file:
@@ -260,17 +268,34 @@ def test_a_snapshot_keeps_stamps_and_gives_none_to_what_etcd_adds(tmp_path: Path
     pair = written_at(NOON, NOON, NOON + 10)
     for _ in range(2):
         send(pair, Publish((Put(b"a"), Put(b"b")), message=b"why"), NOON + 20, ADDRESS + b"::1")
-    with pair.store.begin_read() as txn:
-        exporter = Exporter(txn, small_buckets(txn, []), lambda: None)
-        exporter.plan()
-        with opened(exporter.read(1 << 30)) as file:
-            buckets = {name: [row[:2] for row in file.walk(name)] for name in file.buckets}
+    buckets = exported(pair.store)
     assert [key[-1] for key, _ in buckets[b"kvnode_stamps"]] == [2, 4, 5, 6, 7]
     buckets[b"key"].append(record(7, b"etcd", b""))
     with closing(imported(tmp_path, buckets)) as store:
         assert stamps(store) == {**stamps(pair.store), b"etcd": Stamp()}
         assert revision_at(store, NOON + 15) == (Code.OK, 4)
         assert revision_at(store, NOON + 21) == TOO_OLD
+
+
+@pytest.mark.parametrize(("upto", "last_ms"), [(0, NOON + 20), (3, NOON + 10)])
+def test_a_raised_revision_has_the_time_of_the_last_write(
+    tmp_path: Path, upto: int, last_ms: int
+) -> None:
+    buckets = exported(written_at(NOON, NOON + 10, NOON + 20).store)
+    raised = (upto or 4) + 100
+    with closing(imported(tmp_path, buckets, bump=100, upto=upto)) as store:
+        assert revision_at(store, last_ms - 1) == TOO_OLD
+        assert revision_at(store, last_ms) == revision_at(store, NOON + 99) == (Code.OK, raised)
+        again = exported(store)
+        machine = Machine(store, 1, 1)
+        machine.apply(encode_entry(machine.applied_index + 1, machine.applied_term,
+                                   [Group([Put(b"later")], time_ms=NOON + 50)]))
+        found = [revision_at(store, ms) for ms in (last_ms - 1, last_ms, NOON + 49, NOON + 50)]
+        assert found == [TOO_OLD, (Code.OK, raised), (Code.OK, raised), (Code.OK, raised + 1)]
+    # This snapshot has no record of its last revision, so that time is unknown.
+    (tmp_path / "again").mkdir()
+    with closing(imported(tmp_path / "again", again, bump=100)) as store:
+        assert revision_at(store, NOON + 99) == TOO_OLD
 
 
 @pytest.mark.parametrize(("stamp", "valid"), [
