@@ -11,6 +11,8 @@ Invariants:
      stream.
   2. A message above PART_BYTES is sent in parts. Parts of different streams may interleave.
   3. Exactly one response, the last, has neither RESPONSE_MORE nor RESPONSE_PART.
+  4. A watch may ask for progress although its client is above the memory limit, because a single
+     revision can be larger. The watch's inbox has a bound of its own.
 """
 
 from libc.string cimport memcpy
@@ -22,6 +24,8 @@ from kvnode._core.shared.codes cimport CODE_CANCELLED, KIND_WATCH
 
 from kvnode.base.codes import REQUESTS, code_of
 
+cdef bytes PROGRESS_MESSAGE = b"\0\0\0\0\2\x1a\0"     # gRPC's prefix, and a request for progress
+
 
 cdef class NativeStream(LocalClient):
     """One stream of a native connection."""
@@ -30,6 +34,7 @@ cdef class NativeStream(LocalClient):
     cdef Conn *conn
     cdef uint64_t key          # of the connection
     cdef uint32_t id
+    cdef bint is_watch
     cdef bint bounded          # the client set a window
     cdef int64_t window        # bytes that may still be sent
     cdef bint waiting          # in table.waiting
@@ -39,6 +44,7 @@ cdef class NativeStream(LocalClient):
         self.conn = c
         self.key = key_of(c)
         self.id = item.id
+        self.is_watch = item.kind == KIND_WATCH
         self.bounded = item.window != 0
         self.window = item.window
         table.open.setdefault(self.key, {})[self.id] = self
@@ -48,7 +54,7 @@ cdef class NativeStream(LocalClient):
             s.user = c.user
             s.has_token = True
             # A watch on a member without a leader would stall, and the client would not notice.
-            s.needs_leader = item.kind == KIND_WATCH
+            s.needs_leader = self.is_watch
             self.streams.open_call(s)
         return 0
 
@@ -106,12 +112,16 @@ cdef class NativeStreams(ResponseWriter):
 
     cdef int take(self, Conn *c, const Item *item, const uint8_t *p) except -1:
         cdef NativeStream r = self.find(c, item.id)
+        cdef bint asks_progress = (r is not None and r.is_watch and item.size == 2
+                                   and p[:2] == PROGRESS_MESSAGE[-2:])
         if r is None:
             r = NativeStream()
             r.open(self, c, item)
         cdef Stream *s = self.streams.find(r.call)
         if s == NULL:
             return 0                         # its last response is about to be sent
+        if asks_progress:
+            return self.streams.feed(s, PROGRESS_MESSAGE, len(PROGRESS_MESSAGE))    # invariant 4
         r.feed(s, p, item.size)
         if not s.finished and not s.route.client_streams:
             self.streams.half_close(s)
