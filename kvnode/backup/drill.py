@@ -11,7 +11,7 @@ import tempfile
 from collections.abc import Callable, Iterator
 from contextlib import closing
 from functools import partial
-from itertools import zip_longest
+from itertools import chain, zip_longest
 from pathlib import Path
 from typing import NamedTuple
 
@@ -23,19 +23,18 @@ from kvnode.backup.choosing import missing_files, point_in
 from kvnode.backup.job import NO_KEY, scratch
 from kvnode.backup.packing import is_encrypted
 from kvnode.backup.periods import NotArchivedError, Period
-from kvnode.base.codes import Code, Grpc, Kind
+from kvnode.base.codes import Code, Kind
 from kvnode.base.errors import CorruptionError, RequestError
 from kvnode.base.folders import temporary_folder
-from kvnode.base.limits import MIB, QUOTA_BYTES_DEFAULT
+from kvnode.base.limits import QUOTA_BYTES_DEFAULT
 from kvnode.client.client import Client
 from kvnode.client.messages import range_request
+from kvnode.client.pages import Pager
 from kvnode.client.results import KeyValue, RangeResult
 from kvnode.etcd_files.buckets import fill_store
 from kvnode.storage.store import create_generation
 
 _ALL = b"\0"
-_FIRST_PAGE_KEYS = 32
-_PAGE_BYTES = 4 * MIB
 _DIGEST_BYTES = 16
 
 
@@ -81,8 +80,7 @@ def compare(archive: Archive, periods: list[Period], client: Client) -> Comparis
     with scratch() as live, tempfile.TemporaryDirectory(
             dir=temporary_folder("/var/tmp", "/tmp") or None) as folder:
         try:
-            live.writelines(map(_digest, _all_keys(lambda start, limit: client.range(
-                start, _ALL, limit=limit, revision=point.revision))))
+            live.writelines(map(_digest, _all_keys(partial(client.range, revision=point.revision))))
         except RequestError as error:
             if error.code not in (Code.COMPACTED, Code.FUTURE_REV):
                 raise
@@ -116,10 +114,10 @@ def _digest(kv: KeyValue) -> bytes:
 
 def keys_of(store: LmdbStore) -> Iterator[KeyValue]:
     """Yields the keys of a store that no node serves, in order."""
-    def read(start: bytes, limit: int) -> RangeResult:
+    def read(start: bytes, end: bytes, limit: int) -> RangeResult:
         with closing(RangeReader(store)) as reader:
             reader.refresh()
-            code, body = reader.serve(Kind.RANGE, range_request(start, _ALL, limit=limit))
+            code, body = reader.serve(Kind.RANGE, range_request(start, end, limit=limit))
         if code:
             raise RequestError(Code(code))
         return RangeResult.decode(body)
@@ -127,19 +125,5 @@ def keys_of(store: LmdbStore) -> Iterator[KeyValue]:
     return _all_keys(read)
 
 
-def _all_keys(read: Callable[[bytes, int], RangeResult]) -> Iterator[KeyValue]:
-    """Reads page after page, each from a key and with a limit that follows the sizes."""
-    start, limit = _ALL, _FIRST_PAGE_KEYS
-    while True:
-        try:
-            page = read(start, limit)
-        except RequestError as error:
-            if error.grpc != Grpc.RESOURCE_EXHAUSTED or limit <= _FIRST_PAGE_KEYS:
-                raise
-            limit = _FIRST_PAGE_KEYS
-            continue
-        yield from page.kvs
-        if not page.more:
-            return
-        size = sum(len(kv.key) + len(kv.value) + 100 for kv in page.kvs)
-        start, limit = page.kvs[-1].key + b"\0", min(2 * limit, limit * _PAGE_BYTES // size + 1)
+def _all_keys(read: Callable[..., RangeResult]) -> Iterator[KeyValue]:
+    return chain.from_iterable(Pager(read).pages(_ALL, _ALL))

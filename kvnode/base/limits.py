@@ -84,8 +84,8 @@ SNAPSHOT_FILES_MAX = 2                      # kept for lagging members
 PIPELINE_RUN_BYTES = 16 * MIB               # records of a source that are sorted in memory at once
 PIPELINE_SPOOL_BYTES = 8 * MIB              # a larger spool moves to a temporary file
 PIPELINE_PAGE_BYTES = 512 * KIB             # one page of a spool, and one write of --no-atomic
-PIPELINE_READ_BYTES = 8 * MIB               # what one read of a store aims for
-PIPELINE_READ_KEYS_MAX = 20_000
+PAGE_BYTES = 8 * MIB                        # what a client's read of a long range aims for
+PAGE_KEYS_MAX = 20_000
 PIPELINE_REQUESTS_MAX = 4                   # reads or writes in flight
 PIPELINE_GUARD_BYTES = 4 * MIB              # further guards of a publication are merged
 

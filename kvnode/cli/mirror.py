@@ -7,6 +7,7 @@ import threading
 import time
 from contextlib import suppress
 from dataclasses import dataclass
+from functools import partial
 from itertools import groupby
 
 from kvnode.base.errors import AppliedError, KvnodeError, UncertainError, reason_of
@@ -17,9 +18,9 @@ from kvnode.cli.session import client_command, connect
 from kvnode.client.client import Client
 from kvnode.client.conditions import delete, put
 from kvnode.client.messages import Operation, prefix_range
+from kvnode.client.pages import Pager
 from kvnode.client.results import Event
 
-_PAGE = 1000
 _PART_BYTES = 512 << 10
 """The maximum size of one transaction during the initial copy."""
 _REPORT_SECONDS = 30.0
@@ -106,20 +107,16 @@ class _Copy:
     def _all_keys(self, source: Client) -> int:
         """Copies the existing keys, and returns the revision at which they were read."""
         key, end = prefix_range(self._old)
-        revision = 0
-        while True:
-            page = source.range(key, end, limit=_PAGE, revision=revision)
-            revision = revision or page.revision
+        revision = source.range(key, end, limit=1, keys_only=True).revision
+        for page in Pager(partial(source.range, revision=revision)).pages(key, end):
             part: list[Operation] = []
-            for kv in page.kvs:
+            for kv in page:
                 if part and sum(map(len, part)) + len(kv.value) > _PART_BYTES:
                     self._write(part)
                     part = []
                 part.append(put(self._renamed(kv.key), kv.value))
             self._write(part)
-            if not page.more:
-                return revision
-            key = page.kvs[-1].key + b"\0"
+        return revision
 
     def _changes(self, events: list[Event]) -> None:
         """Copies events, with one transaction per revision."""

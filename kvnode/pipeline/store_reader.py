@@ -6,16 +6,15 @@ from bisect import bisect_right
 from collections.abc import Iterator
 from typing import Generic, TypeVar
 
-from kvnode.base.codes import Code, Grpc
+from kvnode.base.codes import Code
 from kvnode.base.errors import RequestError
-from kvnode.base.limits import PIPELINE_READ_BYTES, PIPELINE_READ_KEYS_MAX
 from kvnode.base.times import When
 from kvnode.client.client import Client
+from kvnode.client.pages import Pager
 from kvnode.client.results import KeyValue, RangeResult
 from kvnode.pipeline.archives import Archive, Excerpt
 from kvnode.pipeline.errors import PipelineError, check_when
 
-_FIRST_LIMIT = 32
 _Store = TypeVar("_Store", bound=Client | Excerpt)
 
 
@@ -59,16 +58,11 @@ class StoreReader(Generic[_Store]):
         self._keys_only = keys_only
         self._serializable = serializable
         self._stamps = stamps
-        self._limit = _FIRST_LIMIT
+        self._pager = Pager(self._read)
 
     def pages(self, start: bytes, end: bytes) -> Iterator[list[KeyValue]]:
         """Yields all keys in [start, end), in at least one page."""
-        while True:
-            page = self._read(start, end)
-            yield page.kvs
-            if not page.more:
-                return
-            start = page.kvs[-1].key + b"\0"
+        return self._pager.pages(start, end)
 
     def pages_around(self, keys: list[bytes]) -> Iterator[list[KeyValue]]:
         """Yields pages that contain those of the sorted `keys` that exist.
@@ -77,7 +71,7 @@ class StoreReader(Generic[_Store]):
         """
         while keys:
             try:
-                page = self._read(keys[0], keys[-1] + b"\0" if len(keys) > 1 else b"")
+                page = self._pager.first_page(keys[0], keys[-1] + b"\0" if len(keys) > 1 else b"")
             except RequestError as error:
                 if error.code != Code.PERMISSION_DENIED or len(keys) == 1:
                     raise
@@ -93,17 +87,12 @@ class StoreReader(Generic[_Store]):
         return {stored.key: stored for page in self.pages_around(keys) for stored in page
                 if stored.key in wanted}
 
-    def _read(self, start: bytes, end: bytes) -> RangeResult:
-        """Reads one page. A limit counts keys, so it follows the sizes that were seen last."""
-        limit = self._limit
+    def _read(self, start: bytes, end: bytes, limit: int) -> RangeResult:
         try:
             page = self.client.range(
                 start, end, limit=limit, revision=self.revision, keys_only=self._keys_only,
                 serializable=self._serializable, stamps=self._stamps)
         except RequestError as error:
-            if error.grpc == Grpc.RESOURCE_EXHAUSTED and limit > _FIRST_LIMIT:
-                self._limit = _FIRST_LIMIT
-                return self._read(start, end)
             if error.code == Code.COMPACTED:
                 raise PipelineError(
                     f"revision {self.revision} has been compacted, so it can no longer be read; "
@@ -113,8 +102,4 @@ class StoreReader(Generic[_Store]):
                                     "`kvnode history` lists the revisions") from error
             raise
         self.revision = self.revision or page.revision
-        if page.more:
-            size = sum([len(stored.key) + len(stored.value) for stored in page.kvs])
-            fitting = limit * PIPELINE_READ_BYTES // size + 1
-            self._limit = min(fitting, 2 * limit, PIPELINE_READ_KEYS_MAX)
         return page

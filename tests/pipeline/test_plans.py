@@ -15,7 +15,8 @@ import pytest
 
 from kvnode import Client, UnavailableError, UncertainError, pipeline
 from kvnode.base.limits import MIB, PUBLISH_BYTES_MAX, PUBLISH_CHANGES_MAX
-from kvnode.pipeline import ConflictError, PipelineError, comparison, spool, store_reader
+from kvnode.client import pages
+from kvnode.pipeline import ConflictError, PipelineError, comparison, spool
 from tests.pipeline.store import StoreUnderTest, on_kvnode, on_one_store
 
 STORED = {"/p/edited": "1", "/p/pruned": "1", "/p/same": "1"}
@@ -93,7 +94,7 @@ def test_a_store_that_loses_its_leader_is_not_a_short_source(
 
     read = Client.range
     store.put({f"/p/{number}": "1" for number in range(3)})
-    monkeypatch.setattr(store_reader, "_FIRST_LIMIT", 1)
+    monkeypatch.setattr(pages, "_FIRST_LIMIT", 1)
     monkeypatch.setattr(Client, "range", lose_leader)
     printed = store.refused(f"import --from {store.url} --from-prefix /p/ --prefix /q/ --prune")
     assert "no leader" in printed
@@ -139,7 +140,7 @@ def test_random_stores_against_a_model(
 ) -> None:
     """With tiny pages. A write conflicts exactly if it touches a compared key."""
     monkeypatch.setattr(spool, "PIPELINE_PAGE_BYTES", 60)
-    monkeypatch.setattr(store_reader, "_FIRST_LIMIT", 2)
+    monkeypatch.setattr(pages, "_FIRST_LIMIT", 2)
     monkeypatch.setattr(comparison, "PIPELINE_GUARD_BYTES", guard_bytes)
     client, rng = store.client, random.Random(guard_bytes)
     lease = client.grant(600).id

@@ -1,0 +1,46 @@
+"""Reads a range of any size in pages of bounded size. Callers: pipeline, backup, make-mirror."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+
+from kvnode.base.codes import Grpc
+from kvnode.base.errors import RequestError
+from kvnode.base.limits import PAGE_BYTES, PAGE_KEYS_MAX
+from kvnode.client.results import KeyValue, RangeResult
+
+_FIRST_LIMIT = 32
+
+
+class Pager:
+    """A Range's limit counts keys, so it has to follow the sizes that were seen last.
+
+    `read(start, end, limit=N)` makes one Range. Its errors are passed on.
+    """
+
+    def __init__(self, read: Callable[..., RangeResult]) -> None:
+        self._read = read
+        self._limit = _FIRST_LIMIT
+
+    def pages(self, start: bytes, end: bytes) -> Iterator[list[KeyValue]]:
+        """Yields all keys in [start, end), in at least one page."""
+        while True:
+            page = self.first_page(start, end)
+            yield page.kvs
+            if not page.more:
+                return
+            start = page.kvs[-1].key + b"\0"
+
+    def first_page(self, start: bytes, end: bytes) -> RangeResult:
+        limit = self._limit
+        try:
+            page = self._read(start, end, limit=limit)
+        except RequestError as error:
+            if error.grpc != Grpc.RESOURCE_EXHAUSTED or limit <= _FIRST_LIMIT:
+                raise
+            self._limit = _FIRST_LIMIT
+            return self.first_page(start, end)
+        if page.more:
+            size = sum([len(stored.key) + len(stored.value) for stored in page.kvs])
+            self._limit = min(limit * PAGE_BYTES // size + 1, 2 * limit, PAGE_KEYS_MAX)
+        return page
