@@ -8,10 +8,6 @@ A watch can't tell an idle cluster from a member that is cut off. So every tick 
 linearizable read of the revision. The probe is *reached* once the watch has responded after it, and
 has delivered that revision.
 
-A node that is short of memory may refuse requests while it sends a large revision. A refused probe
-is left out. A refused request for progress would end the watch, so none is sent while events are
-due.
-
 Invariants:
   1. Nothing is stored before the fingerprint has been compared.
   2. Only events advance the position. A progress notification never does.
@@ -34,19 +30,12 @@ from kvnode._core.codec.changes import ChangeBuffer
 from kvnode.backup.archive import Archive
 from kvnode.backup.changes import ChangeFile, hour_now, write_changes
 from kvnode.backup.job import NO_KEY
-from kvnode.base.codes import Code, Kind
-from kvnode.base.errors import (
-    DiskError,
-    KvnodeError,
-    RequestError,
-    StoreReplacedError,
-    UnavailableError,
-)
+from kvnode.base.codes import Kind
+from kvnode.base.errors import DiskError, KvnodeError, StoreReplacedError, UnavailableError
 from kvnode.base.limits import MIB
 from kvnode.client.async_client import AsyncClient
 from kvnode.client.link import ConnectionLost, Stream
-from kvnode.client.messages import message
-from kvnode.client.results import Response, WatchResult
+from kvnode.client.results import Response, WatchHead
 from kvnode.client.threads import in_thread
 from kvnode.client.watch import PROGRESS_REQUEST, refusal
 from kvnode.proto import rpc_pb2
@@ -73,23 +62,8 @@ class WatchClient(AsyncClient):
         async with asyncio.timeout(self.timeout):
             return await self._link.stream(Kind.WATCH)
 
-    async def is_etcd(self) -> bool:
-        try:
-            await self.call(Kind.REVISION_AT, message(now_ms()))
-        except RequestError as error:
-            return error.code == Code.UNKNOWN_KIND
-        return False
-
-
-class _Head(Response):
-    """A WatchResponse without its events."""
-
-    watch_id: int
-    created: bool
-    canceled: bool
-    compact_revision: int
-    cancel_reason: str
-    fragment: bool
+    async def wants_fragments(self) -> bool:
+        return await self._link.wants_fragments(self.timeout)
 
 
 class Probe(NamedTuple):
@@ -141,8 +115,7 @@ class Follower:
         exact: the `exact` of an earlier follower, if that has stored `tail`.
         Errors: CompactedError or StoreReplacedError if the history ends here; the client's errors.
         """
-        # etcd needs quadratic time to cut a response into fragments: minutes for 100,000 events.
-        fragment = not await self._client.is_etcd()
+        fragment = await self._client.wants_fragments()
         with closing(await self._client.watch_stream()) as stream:
             stream.send(rpc_pb2.WatchRequest(create_request=rpc_pb2.WatchCreateRequest(
                 key=b"\0", range_end=b"\0", start_revision=self.tail.last, fragment=fragment,
@@ -169,9 +142,9 @@ class Follower:
     async def _read(self, stream: Stream, cluster: int, exact: int | None) -> None:
         events = self.events
         while (body := await stream.receive()) is not None:
-            head = _Head.decode(body)
+            head = WatchHead.decode(body)
             if head.canceled:
-                raise refusal(WatchResult.decode(body))
+                raise refusal(head)
             _check_cluster(head, cluster)
             now = time.monotonic()
             if events.add(body, head.fragment, max(now_ms(), self.tail.end_ms)):
@@ -203,29 +176,18 @@ class Follower:
     async def _probe(self, stream: Stream, cluster: int) -> None:
         while True:
             started, known = (time.monotonic(), now_ms()), self.events.last
-            try:
-                found = await self._client.range(NO_KEY)
-            except RequestError as error:
-                if error.code != Code.TOO_MANY_REQUESTS or self._is_stuck(self._heard_at):
-                    raise
-                await asyncio.sleep(TICK_SECONDS)
-                continue
+            found = await self._client.range(NO_KEY)
             _check_cluster(found, cluster)
             if found.revision < max(known, self.events.first):
                 raise StoreReplacedError(f"its revision has gone back to {found.revision}")
             self._probes.append(Probe(found.revision, *started))
-            if self._is_stuck(max(self._heard_at, self._probes[0].monotonic)):
-                raise UnavailableError(f"the watch is stuck at revision {self.events.last}, but "
-                                       f"the cluster is at {found.revision}")
-            # Events that are due will reach the probe. But the first revision may have none.
-            is_silent = started[0] >= self._heard_at + TICK_SECONDS
-            if self.events.size < FILE_BYTES and (found.revision <= self.events.last or (
-                    found.revision == self.events.first and is_silent)):
+            if self.events.size < FILE_BYTES:
                 stream.send(PROGRESS_REQUEST)
+                waited = time.monotonic() - max(self._heard_at, self._probes[0].monotonic)
+                if waited > self._stall_seconds:
+                    raise UnavailableError(f"the watch is stuck at revision {self.events.last}, "
+                                           f"but the cluster is at {found.revision}")
             await asyncio.sleep(TICK_SECONDS)
-
-    def _is_stuck(self, since: float) -> bool:
-        return self.events.size < FILE_BYTES and time.monotonic() > since + self._stall_seconds
 
     # --- storing ----------------------------------------------------------------------------------
 

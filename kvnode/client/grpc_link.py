@@ -76,6 +76,7 @@ class GrpcLink(Link):
         self._deadlines = Deadlines(self.loop, (TIMED_OUT, b""))
         self._waiting: dict[Any, None] = {}         # an ordered set of futures
         self._preparing: Any = None
+        self._is_etcd: bool | None = None           # None until a watch has asked
 
     @property
     def endpoint(self) -> str:
@@ -145,6 +146,16 @@ class GrpcLink(Link):
         return channel.stream(
             path, metadata, kind is not Kind.WATCH,
             lambda status, payload: self._classify(channel, status, payload, token, Counter()))
+
+    async def wants_fragments(self, timeout: float | None) -> bool:
+        """Not from etcd, which needs quadratic time to cut them: minutes for 100,000 events."""
+        if self._is_etcd is None:
+            try:
+                await self.call(Kind.REVISION_AT, b"", timeout)     # only kvnode has it
+                self._is_etcd = False
+            except RequestError as error:
+                self._is_etcd = error.code == Code.UNKNOWN_KIND
+        return not self._is_etcd
 
     def forget_token(self) -> None:
         if self._login.renews:

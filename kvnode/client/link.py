@@ -169,6 +169,13 @@ class Link:
         """
         raise NotImplementedError
 
+    async def wants_fragments(self, timeout: float | None) -> bool:
+        """Returns whether a watch should ask for large responses in fragments.
+
+        Errors: UnavailableError.
+        """
+        return True
+
     def forget_token(self) -> None:
         """Makes the next call or stream log in first."""
 

@@ -30,6 +30,8 @@ class _Slots(type):
         own = {name: text for name, text in namespace.get("__annotations__", {}).items()
                if not text.startswith("ClassVar")}
         namespace["__slots__"] = tuple(own)
+        if bases:       # it must not inherit the compiled decoder of its base
+            namespace["decode"] = vars(Result)["decode"]
         new = super().__new__(cls, name, bases, namespace)
         new._types = getattr(new, "_types", {}) | own    # type: ignore[attr-defined]
         new._numbers = numbers or range(1, len(new._types) + 1)  # type: ignore[attr-defined]
@@ -207,8 +209,8 @@ class Event(Result):
     prev_kv: KeyValue | None
 
 
-class WatchResult(Response, numbers=(1, 2, 3, 4, 5, 6, 7, 11)):
-    """One message of a watch stream."""
+class WatchHead(Response):
+    """One message of a watch stream, without its events."""
 
     watch_id: int
     created: bool
@@ -216,6 +218,11 @@ class WatchResult(Response, numbers=(1, 2, 3, 4, 5, 6, 7, 11)):
     compact_revision: int
     cancel_reason: str
     fragment: bool
+
+
+class WatchResult(WatchHead, numbers=(1, 2, 3, 4, 5, 6, 7, 11)):
+    """One message of a watch stream."""
+
     events: list[Event]
 
 

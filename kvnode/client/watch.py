@@ -6,7 +6,7 @@ client share one stream to a member. `WatchStream` opens that stream, and reopen
 Invariants:
   1. A watch always knows the revision to resume from, because a read turns "from now" into a
      number. After a lost stream, a fork or a slow reader, the watch is created again from there.
-  2. Only whole revisions are delivered, although a large response arrives in fragments that may
+  2. Only whole revisions are delivered, although a large response may arrive in fragments that
      end inside a revision.
   3. Each creation on a stream has a new ID, so late events for an earlier one are recognized.
   4. A watch never resumes in another history. It fails if the cluster ID has changed, or if a
@@ -38,7 +38,7 @@ from kvnode.client.futures import wait_next
 from kvnode.client.link import CLOSED, ConnectionLost, Link, Stream
 from kvnode.client.messages import STAMPS, message, range_request
 from kvnode.client.resource import AsyncResource
-from kvnode.client.results import Event, Header, WatchResult
+from kvnode.client.results import Event, Header, WatchHead, WatchResult
 from kvnode.client.revision_lookup import first_revision
 
 WAITING_BYTES_MAX = 64 << 20
@@ -69,6 +69,7 @@ class WatchStream:
         self._last_id = 0
         self._refusals = 0      # of tokens, in a row
         self._stream: Stream | None = None
+        self._fragments = True
         self._confirmed = 0     # the store's revision, if it was read since the stream was opened
         self._task: Any = None
 
@@ -118,6 +119,7 @@ class WatchStream:
         while True:
             started = loop.time()
             with suppress(PeerError):
+                self._fragments = await self.link.wants_fragments(self.timeout)
                 await self._follow(await self.link.stream(Kind.WATCH))
             if loop.time() - started > 1:
                 pause = 0.0
@@ -152,7 +154,7 @@ class WatchStream:
 
     def _create(self, watch: AsyncWatch, stream: Stream) -> None:
         self._creating.append(watch.id)
-        stream.send(watch._request())
+        stream.send(watch._request(self._fragments))
 
     async def _on_response(self, response: WatchResult, size: int) -> None:
         if response.created:
@@ -206,7 +208,7 @@ async def event_timeout(seconds: float | None) -> AsyncIterator[None]:
         raise TimeoutError(f"no event arrived within {seconds} s") from None
 
 
-def refusal(response: WatchResult) -> RequestError:
+def refusal(response: WatchHead) -> RequestError:
     """Returns the error for a watch that the node has cancelled."""
     if response.compact_revision:
         return CompactedError(response.compact_revision)
@@ -362,14 +364,14 @@ class AsyncWatch(AsyncResource, AsyncIterator[Event]):
 
     # --- called by the stream ---------------------------------------------------------------------
 
-    def _request(self) -> bytes:
+    def _request(self, fragments: bool) -> bytes:
         """Returns the WatchRequest that creates the watch at its next revision."""
         self.created_at = 0
         self._partial = []
         puts, deletes, prev_kv = self._options
         filters = (b"" if puts else b"\0") + (b"" if deletes else b"\1")
         return message(message(
-            self._key, self._range_end, self._next, True, filters, prev_kv, self.id, True
+            self._key, self._range_end, self._next, True, filters, prev_kv, self.id, fragments
         ) + self._stamps)
 
     def _on_events(self, response: WatchResult, size: int) -> None:

@@ -269,13 +269,14 @@ def test_a_stuck_watch_raises_the_lag_and_is_replaced(
 
 
 @pytest.mark.slow(seconds=10)
+@pytest.mark.parametrize("native", [False, True])
 def test_a_revision_above_the_clients_memory_limit(
-    archive: Archive, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    archive: Archive, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, native: bool
 ) -> None:
-    """Each event repeats the message. Until they are read, the node refuses this client."""
+    """Each event repeats the message. The probes wait until the events are read."""
     monkeypatch.setattr(follower, "TICK_SECONDS", 0.005)
     with (Node(tmp_path / "data", f"--max-client-bytes={4 << 20}") as node,
-          Client(url := f"http://{node.address}", 60) as client):
+          Client(url := node.endpoint if native else f"http://{node.address}", 60) as client):
         with Following(archive, url) as following:
             following.wait(client)
             client.publish(dict.fromkeys(map(str, range(30_000)), ""), message="m" * 1000)
@@ -284,6 +285,7 @@ def test_a_revision_above_the_clients_memory_limit(
             following.wait(client)
             last = client.put("last", "1").revision
             following.wait(client)
+        assert not [line for line in following.log if "has ended" in line]
     assert [(one.first, one.last) for one in list_periods(archive)] == [(1, last)]
 
 

@@ -119,3 +119,14 @@ def test_results_compare_and_print() -> None:
     assert one == other and "revision=5" in repr(one)
     other.header.revision = 6
     assert one != other
+
+
+def test_a_class_does_not_inherit_the_decoder_of_its_base() -> None:
+    class Base(Result):
+        first: int
+
+    class Longer(Base):
+        second: int
+
+    assert Base.decode(b"\x08\1\x10\2") == Base(first=1)
+    assert Longer.decode(b"\x08\1\x10\2") == Longer(first=1, second=2)

@@ -17,6 +17,8 @@ import kvnode
 from kvnode import Code, RequestError, Stamp, pipeline
 from kvnode.base import limits
 from kvnode.base.times import format_iso, format_time
+from kvnode.client.results import WatchResult
+from kvnode.client.watch import AsyncWatch
 from kvnode.pipeline import stamps
 from tests.pipeline.reading import write_files
 from tests.pipeline.store import StoreUnderTest, on_etcd, on_kvnode, on_one_store
@@ -251,16 +253,35 @@ def test_every_revision_of_a_change_gets_its_message(
         plan.apply(message="x" * (limits.MESSAGE_BYTES_MAX + 1))
 
 
+@pytest.mark.parametrize("native", [False, True])
 def test_history_of_a_revision_above_the_clients_memory_limit(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, native: bool
 ) -> None:
     """Each event repeats the message. The client's other requests wait until they are read."""
     monkeypatch.setattr("kvnode.client.replay._QUIET_SECONDS", 0.001)
     with (Node(tmp_path / "data", f"--max-client-bytes={4 << 20}") as node,
-          kvnode.connect(f"http://{node.address}", 60) as client):
+          kvnode.connect(node.endpoint if native else f"http://{node.address}", 60) as client):
         client.publish(dict.fromkeys(map(str, range(15_000)), ""), message="m" * 1000)
         client.put("last")
         assert [one.added for one in pipeline.history(client).revisions] == [1, 15_000]
+
+
+def test_only_kvnode_is_asked_for_fragments(
+    store: StoreUnderTest, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """etcd would need minutes to cut a large revision."""
+    def note(watch: AsyncWatch, response: WatchResult, size: int) -> None:
+        fragments.append(response.fragment)
+        on_events(watch, response, size)
+
+    fragments: list[bool] = []
+    on_events = AsyncWatch._on_events
+    monkeypatch.setattr(AsyncWatch, "_on_events", note)
+    store.put({key: bytes(limits.MIB) for key in "abc"})
+    with store.client.watch("", prefix=True, prev_kv=True) as watch:
+        store.client.delete("", prefix=True)
+        assert len(watch.take()) == 3
+    assert any(fragments) != store.is_etcd
 
 
 @on_etcd
