@@ -179,10 +179,10 @@ class NativeLink(Link):
         self._last_error = "the client was closed"
         for request in [*self._sent.values(), *self._queue]:
             self._give_up(request)
-        connection, session = self._connection, self._session.number
+        connection, session, may_send = self._connection, self._session.number, self._handshaken
         self._disconnect(ConnectionLost("the client was closed"))
         if connection is not None:
-            if session:     # if this request gets lost, the session ends like any idle one
+            if session and may_send:    # without this request, the session ends like any idle one
                 item = 0, Kind.SESSION_CLOSE, 0, message(session)
                 connection.send(native.encode_requests(0, 0, [item]))
             connection.close(native.encode_message(Opcode.GOODBYE, session=session))

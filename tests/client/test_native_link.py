@@ -228,35 +228,23 @@ def test_ended_session_is_replaced_when_nothing_was_executed(
     assert writes(store) == 2
 
 
-@pytest.mark.parametrize("code", [
-    Code.OUTCOME_UNKNOWN, Code.NOT_FOR_LEARNER, Code.CORRUPT, Code.NO_SPACE,
-    Code.PERMISSION_DENIED, Code.USER_EMPTY])
-def test_a_retry_refused_before_deduplication_leaves_the_outcome_unknown(
-    member: Member, client: Client, store: Client, code: Code
-) -> None:
-    def lose_and_refuse_the_retry(message: Message) -> None:
-        member.refusals = [code]
-        drop_and_cut(message)
-
-    member.losses = [lose_and_refuse_the_retry]
-    with pytest.raises(UncertainError):
-        client.put("k", "1")
-    client.put("k", "2")
-    assert writes(store) == 2
-
-
-def test_a_refused_retry_does_not_clear_the_doubt_about_an_earlier_attempt(
-    member: Member, client: Client, store: Client
+@pytest.mark.parametrize("codes", [
+    [Code.OUTCOME_UNKNOWN], [Code.NOT_FOR_LEARNER], [Code.CORRUPT], [Code.NO_SPACE],
+    [Code.PERMISSION_DENIED], [Code.USER_EMPTY], [Code.NO_LEADER, Code.OUTCOME_UNKNOWN]])
+def test_refused_retries_do_not_clear_the_doubt_about_an_earlier_attempt(
+    member: Member, client: Client, store: Client, codes: list[Code]
 ) -> None:
     """Without that doubt, the client would execute the write again in a new session."""
     def lose_and_refuse_the_retries(message: Message) -> None:
-        member.refusals = [Code.NO_LEADER, Code.OUTCOME_UNKNOWN]
+        member.refusals = list(codes)
         drop_and_cut(message)
 
     member.losses = [lose_and_refuse_the_retries]
     with pytest.raises(UncertainError):
         client.put("k", "1")
     assert writes(store) == 1 and not member.refusals
+    client.put("k", "2")
+    assert writes(store) == 2
 
 
 def test_a_write_that_is_given_up_between_two_attempts_stays_in_doubt(
@@ -501,6 +489,21 @@ def test_close_ends_the_session_and_sends_goodbye(member: Member, client: Client
     assert SessionClose.FromString(request.body).session == session
     with pytest.raises(CallerError, match="closed"):
         client.put("k", "2")
+
+
+def test_close_sends_no_request_during_a_handshake(member: Member, client: Client) -> None:
+    client.put("k", "1")
+    hellos = len(member.hellos())
+
+    def cut_and_fall_silent(message: Message) -> None:
+        member.mute = True
+        drop_and_cut(message)
+
+    member.losses = [cut_and_fall_silent]
+    start(client, Kind.RANGE, range_request("k"))
+    wait_until("the next connection", lambda: len(member.hellos()) > hellos)
+    client.close()      # the referee checks it
+    assert not member.requests(Kind.SESSION_CLOSE)
 
 
 def test_fork_opens_a_connection_of_its_own(member: Member, client: Client) -> None:
