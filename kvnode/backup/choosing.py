@@ -10,7 +10,7 @@ from dataclasses import replace
 from typing import NamedTuple
 
 from kvnode.backup.archive import Archive, Backup
-from kvnode.backup.changes import Changes, last_file, list_histories
+from kvnode.backup.changes import Changes
 from kvnode.backup.job import scratch, source_of
 from kvnode.backup.periods import (
     NotArchivedError,
@@ -20,6 +20,7 @@ from kvnode.backup.periods import (
     period_with,
     stranded,
     time_text,
+    without_snapshot,
 )
 from kvnode.base.errors import CorruptionError
 from kvnode.etcd_files.source import Source
@@ -90,10 +91,10 @@ def choose(
 
 def _check_later_histories(archive: Archive, newest: Period, periods: list[Period]) -> None:
     """An old history must not pass for the newest state. Errors: CorruptionError."""
-    for history in set(list_histories(archive.storage)) - {one.history for one in periods}:
-        if (tail := last_file(archive.storage, history)) and tail.end_ms > newest.end_ms:
+    for tail in without_snapshot(archive, {one.history for one in periods}):
+        if tail.end_ms > newest.end_ms:
             raise CorruptionError(
-                f"history {history} is the newest, but has no intact snapshot; the name "
+                f"history {tail.history} is the newest, but has no intact snapshot; the name "
                 f"{newest.history} restores the state of {time_text(newest.end_ms)}")
 
 

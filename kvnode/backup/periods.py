@@ -31,6 +31,7 @@ from kvnode.backup.changes import (
     cluster_of,
     end_of_hour,
     fetch_ahead,
+    last_file,
     list_files,
     list_histories,
     list_hours,
@@ -264,6 +265,14 @@ def stranded(archive: Archive, backups: list[Backup], periods: list[Period]) -> 
     rest = [one for one in backups if one.history and one.name not in placed]
     return [one for history in sorted({one.history for one in rest})
             for one in listed_snapshots(archive.storage, history, rest)]
+
+
+def without_snapshot(archive: Archive, others: set[str]) -> list[ChangeFile]:
+    """Returns the last file of each history that is not in `others`, and has not expired."""
+    storage = archive.storage
+    tails = (last_file(storage, one) for one in list_histories(storage) if one not in others)
+    return [tail for tail in tails if tail and all(
+        expiry.revision <= tail.last for expiry in list_expiries(storage, tail.history))]
 
 
 def period_at(periods: list[Period], time_ms: int) -> Period:

@@ -239,7 +239,7 @@ def verify(args: Args) -> int:
     """
     from kvnode.backup import drill
     from kvnode.backup.choosing import missing_after
-    from kvnode.backup.periods import list_periods, stranded
+    from kvnode.backup.periods import list_periods, stranded, without_snapshot
 
     if args.against == "":
         raise Fault("--against is empty", EXIT_ARGS, "give an endpoint of the cluster")
@@ -259,9 +259,16 @@ def verify(args: Args) -> int:
         write_line(f"{same.history}: revision {same.revision} is restored, and its {same.keys} "
                    f"keys equal the cluster's, which is now at revision {same.cluster_revision}")
     passed = [_check(one.name, partial(archive.verify, one)) for one in backups]
-    for one in stranded(archive, backups, all_periods):
+    alone = stranded(archive, backups, all_periods)
+    for one in alone:
         passed.append(False)
         report(f"{one.history}: damaged: {missing_after(one)}")
+    known = {one.history for one in periods} | {one.history for one in alone}
+    for tail in () if names else without_snapshot(archive, known):
+        passed.append(False)
+        report(f"{tail.history}: its changes can't be restored, because it has no snapshot",
+               "a new history gets one soon. Otherwise put back its .json file, or give it up: "
+               f"remove the folder changes/{tail.history}")
     passed += [_check(one.history, partial(drill.verify_period, one)) for one in periods]
     return 0 if all(passed) else EXIT_ERROR
 

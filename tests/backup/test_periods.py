@@ -213,6 +213,25 @@ def test_a_newer_history_without_a_snapshot_is_not_passed_over(archive: Archive)
     assert choose(archive, HISTORY).revision == 3
 
 
+@pytest.mark.parametrize("history", [HISTORY, "0002-c"])
+def test_verify_finds_a_history_whose_only_manifest_is_gone(
+    archive: Archive, capfd: pytest.CaptureFixture[str], history: str
+) -> None:
+    verify = ["backup", "verify", "--from", archive.storage.place]
+    snapshots = {}
+    for name, revision in (HISTORY, 1), ("0002-c", 8):
+        snapshots[name] = add_snapshot(archive, revision, name)
+        add_file(archive, revision, revision + 1, name)
+    assert run(verify) == 0
+    archive.storage.remove([f"{snapshots.pop(history).name}.json"])
+    assert run(verify) == 1
+    assert f"{history}: its changes can't be restored" in capfd.readouterr().err
+    (other,) = snapshots
+    assert run([*verify, other]) == 0
+    list(prune(archive, other, 1000, 60_000))       # It expires, but its files stay for a while.
+    assert last_file(archive.storage, history) and run(verify) == 0
+
+
 def test_two_clusters_at_once_need_a_name(archive: Archive) -> None:
     for history in HISTORY, "0002-d":
         add_snapshot(archive, 1, history)
