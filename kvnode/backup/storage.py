@@ -102,7 +102,8 @@ class Bucket:
             # whole request. With the default of 30 s, no part would arrive below 2.2 Mbit/s.
             self.store = from_url(url, client_options={"allow_http": True, "timeout": "10m"})
         except (BaseError, ValueError) as error:
-            raise CallerError(f"{url}: {_first_line(error)}") from None
+            raise CallerError(f"{url}: {_first_line(error)}; give a folder, or a URL such as "
+                              "s3://bucket/folder") from None
 
     @contextmanager
     def _errors(self) -> Iterator[None]:

@@ -46,5 +46,6 @@ REMEDIES = {
     "ee key too small": EXPLANATIONS[SMALL_KEY].remedy,
     "ca key too small": EXPLANATIONS[SMALL_CA_KEY].remedy,
     "ca md too weak": EXPLANATIONS[WEAK_DIGEST].remedy,
+    "no start line": "the certificate must be in PEM format; check that the files are not swapped",
 }
 """The remedies if OpenSSL refuses to present a chain, by its reason."""

@@ -22,10 +22,10 @@ def is_key(text: str) -> bool:
 def read_keys(path: str) -> list[str]:
     """Returns the keys in a file. Errors: ConfigError."""
     try:
-        with open(path, encoding="utf-8") as file:
+        with open(path, encoding="utf-8", errors="replace") as file:
             lines = file.read().splitlines()
-    except (OSError, UnicodeDecodeError) as error:
-        raise ConfigError(f"{path}: {getattr(error, 'strerror', None) or error}") from None
+    except OSError as error:
+        raise ConfigError(f"{path}: {error.strerror}") from None
     keys = []
     for number, line in enumerate(lines, 1):
         word = (line.split() or [""])[0]

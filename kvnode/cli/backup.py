@@ -17,10 +17,10 @@ from kvnode.base.errors import CorruptionError, KvnodeError
 from kvnode.base.times import parse_period, parse_when, to_ms
 from kvnode.cli.backup_flags import ENCRYPT_TO, IDENTITY, open_archive
 from kvnode.cli.cluster_view import human_bytes
-from kvnode.cli.fault import EXIT_ARGS, EXIT_ERROR, Fault, hint_for
+from kvnode.cli.fault import EXIT_ARGS, EXIT_ERROR, EXIT_IO, Fault, hint_for
 from kvnode.cli.flags import Args, Flag, choice, command, positional, switch
 from kvnode.cli.printing import duration, report, write_line
-from kvnode.cli.session import client_command, connect, connect_with, endpoints
+from kvnode.cli.session import client_command, connect, connect_with, endpoints, warn_if_unavailable
 from kvnode.cli.snapshot import RESTORE_FLAGS, restore_member
 
 if TYPE_CHECKING:
@@ -107,7 +107,7 @@ def _follow(args: Args, archive: Archive) -> None:
     urls = endpoints(args)
 
     def connect_at(make: Callable[..., Any], timeout: float, turn: int) -> Any:
-        at = turn % max(1, len(urls))
+        at = turn % len(urls)
         return connect_with(make, args, ",".join(urls[at:] + urls[:at]), timeout)
 
     archiver = Archiver(
@@ -115,7 +115,13 @@ def _follow(args: Args, archive: Archive) -> None:
         partial(connect_at, Client, _CALL_SECONDS), _log, args.every,
         args.keep and args.keep.total_seconds())
     if args.listen_metrics:
-        serve_metrics(archiver, *args.listen_metrics)
+        host, port = args.listen_metrics
+        try:
+            serve_metrics(archiver, host, port)
+        except OSError as error:
+            raise Fault(f"can't listen on {host}:{port}: {error.strerror}", EXIT_IO,
+                        "choose another --listen-metrics") from None
+    warn_if_unavailable(args)
 
     async def run() -> None:
         running = asyncio.create_task(archiver.run())
@@ -188,6 +194,8 @@ def list_backups(args: Args) -> None:
         write_line(json.dumps([row for row, _ in rows]))
     elif rows:
         write_line("\n".join(line for _, line in rows))
+    else:
+        report(f"Note: there is no backup in {args.to}")
 
 
 def _backup_row(backup: Backup) -> _Row:

@@ -52,7 +52,8 @@ def open_archive(place: str, args: Args) -> Archive:
     Errors: Fault, CallerError.
     """
     if not place:
-        raise Fault("no backup location is given", EXIT_ARGS, "add --to /var/backups/kvnode")
+        raise Fault("no backup location is given", EXIT_ARGS,
+                    "add --to or --from, with a folder or a URL such as s3://bucket/folder")
     from kvnode.backup.archive import Archive
     from kvnode.backup.encryption import Keys
     from kvnode.backup.storage import open_storage

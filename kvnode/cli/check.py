@@ -14,7 +14,7 @@ from statistics import pstdev
 from typing import NamedTuple
 
 from kvnode.base.errors import KvnodeError
-from kvnode.cli.fault import EXIT_FEATURE, EXIT_INPUT, Fault
+from kvnode.cli.fault import EXIT_ARGS, EXIT_FEATURE, EXIT_INPUT, Fault
 from kvnode.cli.flags import Args, Flag, switch
 from kvnode.cli.printing import write_line
 from kvnode.cli.session import client_command, connect_with, credentials, endpoints, urls
@@ -92,6 +92,9 @@ def datascale(args: Args) -> int:
     """Writes many 1 KiB pairs, and reports how much memory the first endpoint's member used."""
     load = _load(args, DATASCALE)
     url = endpoints(args)[0]
+    if url.startswith("tcp:"):
+        raise Fault("check datascale reads /metrics, which the native port lacks", EXIT_ARGS,
+                    "use the port of etcd's API, which is usually 2379")
 
     async def measure() -> tuple[Writes, float]:
         async with connect_with(AsyncClient, args) as client:
@@ -124,8 +127,9 @@ def _load(args: Args, loads: dict[str, Load]) -> Load:
 
 async def _refuse_keys(args: Args, client: AsyncClient) -> None:
     if (await client.range(args.prefix, prefix=True, limit=1, keys_only=True)).kvs:
-        raise Fault(f'prefix "{args.prefix}" has keys. Delete with `kvnode del --prefix '
-                    f"{args.prefix}` first", EXIT_INPUT)
+        raise Fault(f'prefix "{args.prefix}" has keys', EXIT_INPUT,
+                    "choose another --prefix. If an interrupted check has left them, remove them "
+                    "with `kvnode del --prefix`")
 
 
 def _paced_keys(prefix: str, rate: int) -> Iterator[bytes | None]:

@@ -60,7 +60,7 @@ def health(args: Args) -> None:
     login(args)    # Prompt for the password once, before the threads start.
     urls = all_endpoints(args)
     with ThreadPoolExecutor(len(urls)) as pool:
-        rows = list(pool.map(lambda url: _check_health(args, url), urls))
+        rows, hints = zip(*pool.map(lambda url: _check_health(args, url), urls), strict=True)
     head = "endpoint", "health", "took", "error"
     if out.name == "json":
         formats.print_json([
@@ -78,11 +78,11 @@ def health(args: Args) -> None:
             else:
                 report(f"{url} is unhealthy: failed to commit proposal: {error}")
     if any(error for *_, error in rows):
-        raise Fault("unhealthy cluster")
+        raise Fault("unhealthy cluster", hint="\nHint: ".join(dict.fromkeys(filter(None, hints))))
 
 
-def _check_health(args: Args, url: str) -> tuple[str, bool, str, str]:
-    """Returns the endpoint, whether it is healthy, how long the read took, and the error."""
+def _check_health(args: Args, url: str) -> tuple[tuple[str, bool, str, str], str]:
+    """Returns a row and a hint. A row is (endpoint, is healthy, the read's duration, error)."""
     started = time.monotonic()
     try:
         with connect(args, url) as client:
@@ -95,8 +95,8 @@ def _check_health(args: Args, url: str) -> tuple[str, bool, str, str]:
             took = duration(time.monotonic() - started)
             alarms = "".join(f"{alarm.alarm} " for alarm in client.alarms().alarms)
     except KvnodeError as error:
-        return url, False, duration(time.monotonic() - started), str(error)
-    return url, not alarms, took, f"Active Alarm(s): {alarms}" if alarms else ""
+        return (url, False, duration(time.monotonic() - started), str(error)), hint_for(error)
+    return (url, not alarms, took, f"Active Alarm(s): {alarms}" if alarms else ""), ""
 
 
 @client_command("", number("rev", "Maximum revision to hash  [the latest]"), CLUSTER)

@@ -76,11 +76,15 @@ def hint_for(error: Exception) -> str:
         return "don't repeat the command; `kvnode get KEY --rev N` reads a key at revision N"
     if isinstance(error, UncertainError):
         return "check whether the change was made before you repeat the command"
+    if isinstance(error.__cause__, UnavailableError):
+        error = error.__cause__
     if isinstance(error, UnavailableError):
         if "without CURVE keys" in str(error):
             return _hint_for_last_endpoint(str(error)) or (
                 "if the node has --zmq-key-file, pass --curve-key and --curve-server-key; "
                 "otherwise check that this is its native port")
+        if re.search("local issuer certificate|self.signed", str(error)):
+            return "--cacert must name the CA that has signed the node's certificate"
         if "certificate" in str(error):
             return "check --cacert, --cert and the node's certificate, including their expiry dates"
         if "no leader" in str(error):

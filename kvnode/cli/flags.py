@@ -19,6 +19,7 @@ from kvnode.cli.fault import EXIT_ARGS, Fault
 from kvnode.cli.printing import report
 
 INT64_MIN, INT64_MAX = -(1 << 63), (1 << 63) - 1
+_QUOTED_MAX = 60        # characters of a wrong value that an error repeats
 
 
 class Args(SimpleNamespace):
@@ -26,6 +27,8 @@ class Args(SimpleNamespace):
 
     help = False
     positional: list[str]
+    has_extra = False
+    """Whether there are positional arguments although the command takes none."""
     dash: int | None = None
     """The number of positional arguments before `--`, or None if there is no `--`."""
 
@@ -85,9 +88,14 @@ def number(
 ) -> Flag:
     """Returns a flag that accepts an integer from `least` to `most`."""
     def parse(text: str) -> int:
-        if not least <= int(text) <= most:
-            raise ValueError("value out of range")
-        return int(text)
+        try:
+            value = int(text)
+        except ValueError:
+            raise ValueError("invalid syntax: give a whole number without a unit") from None
+        if not least <= value <= most:
+            bound = f"least {least}" if value < least else f"most {most}"
+            raise ValueError(f"value out of range: give at {bound}")
+        return value
 
     return Flag(names, help, default, "INT", parse=parse)
 
@@ -130,7 +138,14 @@ class Command(NamedTuple):
         if args.help:
             sys.stdout.write(self.help(name))
             return 0
-        return self.run(args) or 0
+        try:
+            return self.run(args) or 0
+        except Fault as error:
+            args.has_extra &= error.status != EXIT_ARGS     # some commands refuse them
+            raise
+        finally:
+            if args.has_extra:      # the others ignore them, as etcdctl does
+                report(f"Warning: `kvnode {name}` takes only flags; other arguments are ignored")
 
     def parse(self, name: str, argv: Iterable[str]) -> Args:
         """Parses the arguments that follow the command's name. Errors: Fault."""
@@ -149,6 +164,7 @@ class Command(NamedTuple):
                 flag, value = _read_flag(name, word, rest, flags)
                 before = getattr(args, flag.name)
                 setattr(args, flag.name, f"{before},{value}" if flag.repeats and before else value)
+        args.has_extra = bool(args.positional) and not self.usage
         return args
 
     @property
@@ -189,9 +205,9 @@ def _read_flag(name: str, word: str, rest: Iterator[str], flags: dict) -> tuple[
     try:
         return flag, flag.parse(text)
     except ValueError as error:
-        why = "invalid syntax" if "literal" in str(error) else error    # Go's text for int()'s
         names = ", ".join(flag.spellings)
-        raise Fault(f'invalid argument "{text}" for "{names}" flag: {why}', hint=hint) from None
+        text = text if len(text) <= _QUOTED_MAX else f"{text[:_QUOTED_MAX]}..."
+        raise Fault(f'invalid argument "{text}" for "{names}" flag: {error}', hint=hint) from None
 
 
 def _unknown_flag(word: str, flags: Iterable[str], hint: str) -> Fault:
@@ -204,6 +220,8 @@ def _unknown_flag(word: str, flags: Iterable[str], hint: str) -> Fault:
         return Fault(f"unknown flag: {typed}{meant}", hint=hint)
     if word[1].isdigit():
         hint = "put -- before an argument that starts with a dash"
+    elif not meant:
+        hint += "; put -- before arguments that start with a dash"
     return Fault(f"unknown shorthand flag: '{word[1]}' in {typed}{meant}", hint=hint)
 
 

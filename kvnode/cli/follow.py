@@ -6,6 +6,7 @@ import asyncio
 import errno
 import logging
 import os
+import re
 import signal
 import sys
 from collections.abc import Coroutine
@@ -14,11 +15,12 @@ from pathlib import Path
 from typing import Any, NoReturn
 
 from kvnode.base.errors import UnavailableError
-from kvnode.cli.fault import EXIT_ARGS, Fault
+from kvnode.cli.fault import EXIT_ARGS, Fault, hint_for
 from kvnode.cli.flags import Args, Flag, number, positional, switch
 from kvnode.cli.printing import report
-from kvnode.cli.session import client_command, connect_with, parse_seconds
+from kvnode.cli.session import client_command, connect_with, parse_seconds, warn_if_unavailable
 from kvnode.client.async_client import AsyncClient
+from kvnode.client.threads import in_thread
 from kvnode.follow.feed import Feed
 from kvnode.follow.variables import as_variables, check_size
 
@@ -32,8 +34,8 @@ _FEED = (
 
 
 def _mode(text: str) -> int:
-    if not 0 <= int(text, 8) <= 0o7777:
-        raise ValueError("value out of range")
+    if not re.fullmatch("(0o?)?[0-7]{1,4}", text):
+        raise ValueError("must be octal digits, such as 0644")
     return int(text, 8)
 
 
@@ -90,7 +92,7 @@ async def _wait_open(feed: Feed) -> None:
             return
         except UnavailableError as error:
             if said != str(error):
-                report(f"waiting for the store: {(said := str(error))}")
+                report(f"waiting for the store: {(said := str(error))}", hint_for(error))
             await asyncio.sleep(1)
 
 
@@ -170,9 +172,13 @@ def register(args: Args) -> None:
                 entry = client.register(
                     name, address, check=args.check, ttl=args.ttl, interval=interval,
                     check_timeout=timeout, dns=args.dns, dns_path=args.dns_path)
+            except UnicodeError:
+                raise       # `main` explains it
             except ValueError as error:
                 raise Fault(str(error), EXIT_ARGS) from None
             async with entry:
+                if not entry.registered:
+                    await in_thread(lambda: warn_if_unavailable(args))
                 await asyncio.Event().wait()
 
     _run(run(connect_with(AsyncClient, args)))

@@ -119,7 +119,8 @@ def dev(args: Args) -> int:
     kvnode dev --nodes 5 -- --log-level=debug
     """
     if args.positional and args.dash != 0:
-        raise Fault(f"unexpected argument {args.positional[0]}", EXIT_ARGS, "put it after --")
+        raise Fault(f"unexpected argument {args.positional[0]}", EXIT_ARGS,
+                    "use --nodes N for the size; the flags of `serve` come after --")
     if not __debug__:
         raise Fault("assertions protect your data: do not run python with -O")
     from kvnode.server.dev import run

@@ -8,13 +8,15 @@ from __future__ import annotations
 
 import os
 from collections.abc import Callable
+from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING, Any, TypeVar
 
-from kvnode.base.errors import CallerError
-from kvnode.cli.fault import EXIT_ARGS, Fault
+from kvnode.base.errors import CallerError, RequestError, UnavailableError
+from kvnode.cli.fault import EXIT_ARGS, Fault, hint_for
 from kvnode.cli.flags import Args, Flag, command, switch
 from kvnode.cli.output import FORMATS, Output, Simple
+from kvnode.cli.printing import report
 
 if TYPE_CHECKING:
     from kvnode.client.client import Client
@@ -119,14 +121,19 @@ def command_timeout(args: Args, default: float) -> float:
 
 
 def endpoints(args: Args) -> list[str]:
-    """Returns --endpoints as they were typed, or the endpoints found through --discovery-srv."""
+    """Returns --endpoints as they were typed, or the endpoints found through --discovery-srv.
+
+    Errors: Fault if there are none.
+    """
     if domain := flag(args, "discovery_srv"):
         from kvnode.client.endpoints import discover
 
         return discover(domain, flag(args, "discovery_srv_name", ""),
                         insecure=_is_on(args, "insecure_discovery", True))
     text = flag(args, "endpoints", DEFAULT_ENDPOINT)
-    return [url.strip() for url in text.split(",") if url.strip()]
+    if found := [url.strip() for url in text.split(",") if url.strip()]:
+        return found
+    raise Fault("no endpoint given", EXIT_ARGS, f"give one such as {DEFAULT_ENDPOINT}")
 
 
 def output(args: Args, *unsupported: str) -> Output:
@@ -183,6 +190,15 @@ def connect_with(
         )
     except CallerError as error:
         raise Fault(str(error), EXIT_ARGS) from None
+
+
+def warn_if_unavailable(args: Args) -> None:
+    """Gives advice before a command that would retry for ever. Errors: Fault, CallerError."""
+    with connect(args) as client, suppress(RequestError):
+        try:
+            client.member_list()
+        except UnavailableError as error:
+            report(f"Warning: {error}", hint_for(error))
 
 
 def request(args: Args, call: Callable[[Client], Any], simple: Simple, *unsupported: str) -> None:

@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Iterator
+from contextlib import contextmanager
 from os import PathLike, fspath
 from typing import TYPE_CHECKING, NamedTuple
 
@@ -64,13 +65,11 @@ class Credentials(NamedTuple):
         """Creates the TLS context for https://, which offers `protocol`. Errors: CallerError."""
         import ssl
 
-        try:
+        with _loading("the CA certificates", self.cacert):
             context = ssl.create_default_context(cafile=self.cacert or None)
-            if self.cert:
+        if self.cert:
+            with _loading("the client certificate and its key", self.cert, self.key):
                 context.load_cert_chain(self.cert, self.key or None)
-        except OSError as error:
-            files = ", ".join(filter(None, (self.cacert, self.cert, self.key)))
-            raise CallerError(f"cannot load the client certificates ({files}): {error}") from error
         # As in Go, an intermediate CA can be trusted, and a chain needs no optional extensions.
         context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
         context.verify_flags &= ~ssl.VERIFY_X509_STRICT
@@ -79,6 +78,22 @@ class Credentials(NamedTuple):
             context.verify_mode = ssl.CERT_NONE
         context.set_alpn_protocols([protocol])
         return context
+
+
+@contextmanager
+def _loading(what: str, *paths: str) -> Iterator[None]:
+    """Explains why PEM files can't be loaded. The errors of `ssl` name no file."""
+    from ssl import SSLError
+
+    files = " and ".join(filter(None, paths))
+    try:
+        yield
+    except SSLError as error:
+        why = ("they don't belong together" if error.reason == "KEY_VALUES_MISMATCH" else
+               "that is not there in PEM format; check that no file is missing or swapped")
+        raise CallerError(f"cannot load {what} from {files}: {why}") from error
+    except OSError as error:
+        raise CallerError(f"cannot load {what} from {files}: {error.strerror}") from error
 
 
 TOKEN_REFUSED = frozenset({Code.INVALID_AUTH_TOKEN, Code.AUTH_OLD_REVISION, Code.USER_EMPTY})

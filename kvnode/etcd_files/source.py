@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import hashlib
 import os
+import stat
 from collections.abc import Callable, Iterator
 from pathlib import Path
 
@@ -30,13 +31,16 @@ class Source:
     def __init__(self, path: str | os.PathLike[str]) -> None:
         self.path = Path(path)
         try:
-            self._fd = os.open(self.path, os.O_RDONLY | os.O_CLOEXEC)
+            self._fd = os.open(self.path, os.O_RDONLY | os.O_CLOEXEC | os.O_NONBLOCK)
         except OSError as error:
             raise CallerError(f"{self.path} can't be opened: {error.strerror}") from None
         size = os.fstat(self._fd).st_size
         self.has_checksum = size % _SECTOR_BYTES == _DIGEST_BYTES
         self.bytes = size - _DIGEST_BYTES if self.has_checksum else size
         try:
+            if not stat.S_ISREG(os.fstat(self._fd).st_mode):
+                raise CallerError(f"{self.path} is not a regular file: give a file that "
+                                  "`kvnode snapshot save` has written")
             if not size:
                 raise CorruptionError("the file is empty", str(path))
             self.file = BoltReader(self._fd, self.bytes, path)

@@ -26,7 +26,8 @@ from jinja2.sandbox import SandboxedEnvironment
 
 _REQUIRED = object()
 _CAUSES: dict[type, str] = {
-    json.JSONDecodeError: "the value is not JSON: ", TemplateNotFound: "template not found: "}
+    json.JSONDecodeError: "the value is not JSON: ", TemplateNotFound: "template not found: ",
+    UnicodeDecodeError: "a template must be UTF-8: "}
 
 
 def _text(data: bytes) -> str:
@@ -86,6 +87,8 @@ class Template:
         self._jinja = SandboxedEnvironment(
             loader=FileSystemLoader(folder), undefined=StrictUndefined, keep_trailing_newline=True)
         self._jinja.filters["fromjson"] = json.loads
+        if not os.path.isfile(path):
+            raise CallerError(f"template not found: {path} is not a file")
         try:
             self._jinja.get_template(self._name)
         except Exception as error:

@@ -246,7 +246,8 @@ def test_endpoint_health(ctl: Run, nodes: list[Recorded]) -> None:
     )
     done = ctl("endpoint", "health", "--endpoints", f"{one.endpoint},tcp://127.0.0.1:1",
                "--command-timeout", "300ms", "-w", "json")  # fmt: skip
-    assert (done.status, done.err) == (1, "Error: unhealthy cluster\n")
+    assert (done.status, done.err) == (1, "Error: unhealthy cluster\nHint: is the node up? "
+                                       "`kvnode serve` starts one; --endpoints selects another\n")
     assert [one["health"] for one in json.loads(done.out)] == [True, False]
     assert "no response from tcp://127.0.0.1:1" in json.loads(done.out)[1]["error"]
     one.port.refusals = [Code.PERMISSION_DENIED]

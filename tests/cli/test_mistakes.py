@@ -37,10 +37,51 @@ from tests.support.paths import ROOT
     ("get a --endpoints http://h:1/v3", "leave out any path"),
     ("get a --endpoints h:1;h:2", "with commas"), ("get a --password \udcff", "not valid UTF-8"),
     ("get a --endpoints etcd-0..svc:2379", "no valid host name"),
-    ("snapshot save . --endpoints h:1", "Is a directory")], ids=ascii)
+    ("snapshot save . --endpoints h:1", "Is a directory"),
+    *((f"{name} --endpoints ,", "no endpoint given")
+      for name in ("endpoint health", "status", "defrag", "check datascale", "bench")),
+    *((f"{name} /", "/ is not a regular file")
+      for name in ("du --snapshot", "snapshot status", "snapshot restore")),
+    ("check datascale --endpoints tcp://h:1", "port of etcd's API"),
+    ("import -m " + "x" * 1025, f'argument "{"x" * 60}..." for'),
+    ("register a h:1 --ttl 9s", "without a unit"), ("dev --nodes 9", "at most 7"),
+    ("register \udcff h:1", "not valid UTF-8"), ("exec ls -l", "put -- before"),
+    ("render / b --prefix p", "/ is not a file"), ("render a b --mode 999", "such as 0644"),
+    ("check perf l --load xxl", "takes only flags"), ("backup --to ftp://h/a", "s3://bucket"),
+], ids=lambda text: ascii(text[:40]))
 def test_advice(bare: Run, typed: str, advice: str) -> None:
     done = bare(*typed.split())
     assert done.status and advice in done.err
+
+
+def test_files_that_are_missing_or_swapped(bare: Run, tmp_path: Path) -> None:
+    authority = Authority(tmp_path)
+    one, other = authority.issue("one"), authority.issue("other")
+    for flags, advice in (
+        (f"--cacert {one.key}", f"CA certificates from {one.key}: that is not there in PEM"),
+        (f"--cert {one.key} --key {one.cert}", "swapped"),
+        (f"--cert {one.cert} --key {other.key}", "don't belong together"),
+        (f"--cacert {tmp_path}", f"{tmp_path}: Is a directory"),
+    ):
+        for name in "get a", f"backup --to {tmp_path} --follow":
+            done = bare(*name.split(), "--endpoints=127.0.0.1:1", *flags.split())
+            assert done.status and advice in done.err
+
+
+def test_a_busy_port_for_metrics(bare: Run, tmp_path: Path) -> None:
+    with socket.create_server(("127.0.0.1", 0)) as busy:
+        address = f"127.0.0.1:{busy.getsockname()[1]}"
+        done = bare("backup", "--to", str(tmp_path), "--follow", "--listen-metrics", address)
+    assert f"can't listen on {address}: Address already in use" in done.err
+
+
+@pytest.mark.parametrize("name", ["endpoint health", "bench put"])
+def test_commands_that_wrap_the_error_keep_its_hint(
+    bare: Run, node: Node, monkeypatch: pytest.MonkeyPatch, name: str
+) -> None:
+    monkeypatch.setattr(wrong_port, "_SECONDS", 60)
+    done = bare(*name.split(), f"--endpoints=https://{node.address}", "--command-timeout=200ms")
+    assert done.status and f"use http://{node.address}" in done.err
 
 
 def test_the_value_of_a_nodes_flag_is_no_command() -> None:

@@ -50,7 +50,7 @@ def test_an_unreachable_target_prevents_all_load(bench: Bench, node: Node, clien
     before = client.range("any").revision
     said = bench(f"--target up={node.address} --target down=127.0.0.1:{free_ports(1)[0]} "
                  "--command-timeout 3s", 1)
-    assert re.fullmatch(r"Error: target down can't be used: .*\n", said)
+    assert re.fullmatch(r"Error: target down can't be used: .*\nHint: is the node up.*\n", said)
     assert client.range("any").revision == before
 
 
