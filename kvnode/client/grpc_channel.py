@@ -28,6 +28,7 @@ from kvnode.client.futures import wait_next
 from kvnode.client.link import ConnectionLost, Stream
 
 READ_BYTES = 256 << 10
+_NO_BUFFER = memoryview(b"")
 FRESH_SECONDS = 0.01
 """After a longer pause the program may have blocked its loop, and missed a disconnection."""
 HEARTBEAT_SECONDS = 1.0
@@ -52,7 +53,7 @@ class GrpcChannel(asyncio.BufferedProtocol):
         self._loop = asyncio.get_running_loop()
         self.last_received = self._loop.time()
         self._transport: Any = None
-        self._buffer = memoryview(bytearray(READ_BYTES))
+        self._buffer = _NO_BUFFER
         self._writable = False
         self._host = endpoint.host
         self._calls = GrpcCalls(
@@ -179,7 +180,7 @@ class GrpcChannel(asyncio.BufferedProtocol):
             self._transport.write(data)
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        self._transport = transport
+        self._transport, self._buffer = transport, memoryview(bytearray(READ_BYTES))
         self.resume_writing()
 
     def pause_writing(self) -> None:
@@ -191,7 +192,8 @@ class GrpcChannel(asyncio.BufferedProtocol):
 
     def connection_lost(self, error: Exception | None) -> None:
         if self._transport is not None:
-            self._writable, self._transport = False, None
+            # A closed channel may wait for the garbage collector for hours.
+            self._writable, self._transport, self._buffer = False, None, _NO_BUFFER
             self._fail(describe_failure(error))
 
     def get_buffer(self, size_hint: int) -> memoryview:

@@ -163,6 +163,7 @@ class GrpcLink(Link):
 
     def close(self) -> None:
         super().close()
+        self._context = None    # it is large, and the link waits for the garbage collector
         for ready in self._waiting:
             resolve(ready, CallerError(CLOSED))
         for channel in self._channels:

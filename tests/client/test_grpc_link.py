@@ -7,6 +7,7 @@ import selectors
 import subprocess
 import sys
 import time
+import tracemalloc
 from collections.abc import Callable, Iterator
 from typing import Any
 
@@ -19,6 +20,7 @@ from kvnode.client.client import Client
 from kvnode.client.grpc_link import GrpcLink
 from kvnode.client.link import ConnectionLost
 from kvnode.client.messages import message
+from tests.support.collector import no_collection
 from tests.support.grpc_stub import GrpcStub, Reply
 from tests.support.outcomes import call_all
 
@@ -65,6 +67,23 @@ def test_an_unexecuted_request_is_retried_on_another_member(
     with Client([first.endpoint, second.endpoint]) as client:
         client.put("k", "v")
         assert client.endpoint == second.endpoint
+
+
+def test_lost_and_refused_connections_keep_no_buffers(stub: Callable[[Answer], GrpcStub]) -> None:
+    """The archiver opens a new client after each failure, and grew by 300 KiB each time."""
+    dead, server = stub(script()), stub(script(*["close", b""] * 10))
+    dead.close()
+    with no_collection():
+        tracemalloc.start()
+        try:
+            for _ in range(10):
+                with Client([dead.endpoint, server.endpoint], 20) as client:
+                    client.get("k")
+            kept = tracemalloc.take_snapshot()
+        finally:
+            tracemalloc.stop()
+    own = kept.filter_traces([tracemalloc.Filter(True, grpc_channel.__file__)])
+    assert sum(trace.size for trace in own.traces) < 2 * grpc_channel.READ_BYTES
 
 
 def test_the_only_survivor_serves_serializable_reads(stub: Callable[[Answer], GrpcStub]) -> None:
