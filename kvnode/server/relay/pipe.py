@@ -83,6 +83,8 @@ async def pipe(local: socket.socket, remote: socket.socket, handshake: Handshake
         await loop.connect_accepted_socket(lambda: libzmq, local)
         await member.closed.wait()
         await libzmq.closed.wait()
-    finally:
+    except BaseException:
         member.transport.abort()
         member.other.transport.abort()
+        raise
+    del member.other    # without this cycle, the TLS session needs no garbage collection

@@ -11,10 +11,12 @@ import socket
 import ssl
 import threading
 import time
+import weakref
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
+from typing import Any
 
 import pytest
 import uvloop
@@ -29,8 +31,10 @@ from kvnode.net.peer_sockets import PeerSockets, fetch_cluster
 from kvnode.net.resolver import Answer
 from kvnode.server.relay import pipe, relay
 from tests.support.authority import CLIENT, Authority, Certificate, client_context
+from tests.support.collector import no_collection
 from tests.support.config import load
 from tests.support.etcd import Etcd, find, why_missing
+from tests.support.linear import wait_until
 from tests.support.peer_frames import CLUSTER, FIRST_START, SECONDS_MAX, send, wait
 from tests.support.process import free_ports, memory
 from tests.support.relay import Relay
@@ -296,6 +300,24 @@ def test_exited_member_is_reported_and_can_reconnect(
     back = nets.start(2, *flags)
     send(one, 2, b"y")
     assert wait(back)[0].payload == b"y" and not one.gone
+
+
+def test_a_closed_connection_is_freed_at_once(
+    ca: Authority, nets: Nets, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    sessions = []
+
+    def handshake(*arguments: Any) -> tls.Handshake:
+        made = tls.Handshake(*arguments)
+        sessions.append(weakref.ref(made.tls))
+        return made
+
+    monkeypatch.setattr(relay, "Handshake", handshake)
+    nets.start(1, *ca.peer_flags())
+    with no_collection():
+        assert probe(nets.port(1), ca.root.cert, ca.member(), GREETING)
+        assert sessions
+        wait_until("the TLS session is freed", lambda: not any(one() for one in sessions))
 
 
 def test_joining_member_uses_tls(ca: Authority, nets: Nets) -> None:
