@@ -71,7 +71,7 @@ class NewerFormatError(CallerError):
 
     def __init__(self, what: str, found: int, known: int) -> None:
         super().__init__(f"{what} has format {found}, this kvnode reads formats up to {known}: "
-                         "start the newer kvnode again")
+                         "use a newer kvnode")
 
 
 def require_format(what: str, found: int, known: int) -> None:

@@ -151,6 +151,8 @@ class Heads:
     compaction_done: bool
     version: str
     """The storage version. It is empty for etcd 3.5, which stores none."""
+    format: int
+    """The format that was in force (base/versions)."""
 
 
 def read_heads(file: BoltReader) -> Heads:
@@ -168,7 +170,8 @@ def read_heads(file: BoltReader) -> Heads:
             f"{file.path}: etcd {version} wrote it, but this kvnode only reads databases up to "
             f"version {ETCD_STORAGE_VERSION}; use a newer kvnode"
         )
-    require_readable(file.path, int.from_bytes(meta.get(_FORMAT, b"")[:8], "big"))
+    format = int.from_bytes(meta.get(_FORMAT, b"")[:8], "big") or FORMAT_FIRST
+    require_readable("the snapshot", format)
     scheduled = int.from_bytes(meta.get(b"scheduledCompactRev", b"")[:8], "big")
     finished = int.from_bytes(meta.get(b"finishedCompactRev", b"")[:8], "big")
     compacted = max(scheduled, finished)
@@ -176,7 +179,7 @@ def read_heads(file: BoltReader) -> Heads:
     term = int.from_bytes(meta.get(b"term", b""), "big")
     if max(index, term, compacted) > RESTORED_COUNTER_MAX:
         raise CorruptionError("the index, term or compacted revision is too large", file.path)
-    return Heads(index, term, max(compacted, 1), compacted, finished == compacted, version)
+    return Heads(index, term, max(compacted, 1), compacted, finished == compacted, version, format)
 
 
 def decode_member(data: bytes) -> Member:

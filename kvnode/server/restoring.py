@@ -11,6 +11,7 @@ Invariants:
      the same state, and their logs start at the same entry. Raft never compares that state, so
      the cluster's ID is derived from it, and keeps all other members out.
   4. Nothing is written outside the given folders, which may be mount points.
+  5. A kvnode that can't read the source refuses the result too.
 """
 
 from __future__ import annotations
@@ -38,7 +39,7 @@ from kvnode.etcd_files.source import Source
 from kvnode.etcd_files.wal import Entry
 from kvnode.net.members import Member
 from kvnode.raft.configuration import Configuration, encode_configuration
-from kvnode.server.data_directory import UNFINISHED, link_log, lock
+from kvnode.server.data_directory import UNFINISHED, link_log, lock, record_format
 from kvnode.server.discovery import hash_id
 from kvnode.server.identity import Identity, found_cluster, write_identity
 from kvnode.server.process import Founder, Layout
@@ -168,7 +169,7 @@ def restore(
     Returns the identity that was stored, which has another cluster ID than `identity`.
     Errors: CallerError, CorruptionError, DiskError, OSError. No files are left after an error.
     """
-    read_heads(source.file)
+    heads = read_heads(source.file)
     content = source.checksum() if check else source.digest()
     identity = _starting_with(identity, content.hex(), bump, upto)
     table = founders_of(identity)
@@ -183,6 +184,7 @@ def restore(
                     checked.result()    # A checksum error is clearer than its consequences.
 
         create_member(layout, identity, table, fill)
+        record_format(layout, heads.format)
     return identity
 
 
@@ -221,4 +223,5 @@ def migrate(
     with new_data_dir(data_dir, wal_dir) as layout:
         create_member(layout, identity, table, lambda store: fill_store(store, best.source.file),
                       best.log.entries)
+        record_format(layout, best.heads.format)
     return identity

@@ -167,6 +167,9 @@ def test_one_member(tmp_path: Path, new: Build) -> None:
     restored = Node(tmp_path / "restored", env=live_database.SHARED)
     use(restored, new)
     offline(restored, *restore)
+    use(restored, OLD)
+    refused_untouched(restored)
+    use(restored, new)
     with restored:
         wait_until(lambda: status(restored)["format_in_force"] == FORMAT + 1)
         assert b"after".hex() in look(restored)["merges"]

@@ -16,6 +16,7 @@ from pathlib import Path
 import pytest
 
 from kvnode import Client, __version__
+from kvnode.base import versions
 from kvnode.base.codes import Code, Kind
 from kvnode.base.limits import MIB
 from kvnode.base.versions import FORMAT
@@ -67,7 +68,9 @@ def status_index(node: Node) -> int:
         return client.status().raft_index
 
 
-def test_one_member_goes_back_until_the_finish(tmp_path: Path) -> None:
+def test_one_member_goes_back_until_the_finish(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     with Node(tmp_path / "data") as node:
         assert isinstance(node, Node)
         assert ok(finish(node)).startswith(b"Format %d is in force" % OLD)
@@ -90,6 +93,8 @@ def test_one_member_goes_back_until_the_finish(tmp_path: Path) -> None:
         wait_status(node, NEW, NEW)
         node.wait_line("finished the upgrade")
         ok(ask(node, "snapshot", "save", tmp_path / "after.db")._replace(err=""))
+        said = ask(node, "backup", "--to", tmp_path / "backups").err
+        assert f"the snapshot {TOO_NEW}" in said, said
         node.kill()     # before a flush
 
     use(OLD, node)
@@ -102,6 +107,11 @@ def test_one_member_goes_back_until_the_finish(tmp_path: Path) -> None:
     assert files(data) == before and not (tmp_path / "x").exists()
     assert not kvnode("snapshot", "restore", tmp_path / "before.db", "--data-dir",
                       tmp_path / "back").status
+    with monkeypatch.context() as patch:
+        patch.setattr(versions, "FORMAT", NEW)
+        assert not kvnode("snapshot", "restore", tmp_path / "after.db", "--data-dir",
+                          tmp_path / "restored").status
+    assert TOO_NEW in kvnode("verify", tmp_path / "restored").err       # before its first start
 
     (data / "member/format").unlink()       # the log refuses it too
     refused(node)
