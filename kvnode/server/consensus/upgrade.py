@@ -9,7 +9,7 @@ reported. So the leader asks all members, in two rounds:
 
 server/consensus/membership then proposes a configuration change with the format. No other change
 comes between the rounds and this one. If a round fails, the members record the format in force
-again. One that misses this does so in the next check.
+again. One that misses this does so in the next check. So do all, if the leader fails meanwhile.
 
 Invariants:
   1. A format is proposed only after every member has recorded it. So a member either goes back
