@@ -15,6 +15,7 @@ from collections.abc import Iterator
 from concurrent.futures import ProcessPoolExecutor
 from contextlib import closing
 from multiprocessing import get_context
+from pathlib import Path
 
 import grpc
 import pytest
@@ -23,7 +24,17 @@ from kvnode.base.codes import Code, Kind
 from kvnode.client.client import Client
 from kvnode.client.messages import range_request
 from kvnode.proto import rpc_pb2 as pb
-from tests.support.binding import MESSAGE, PIECE, Binding
+from tests.support.binding import (
+    MESSAGE,
+    PIECE,
+    PING,
+    PONG,
+    REQUEST,
+    REQUESTS,
+    TAKEN,
+    Binding,
+    watch,
+)
 from tests.support.bystander import MIB, GrpcBystander
 from tests.support.hoarder import (
     GRPC,
@@ -122,6 +133,28 @@ def test_native_client_that_ignores_errors_is_disconnected(small: Node) -> None:
     hoarder.push(30)
     assert hoarder.ended
     assert disconnected_clients(small) > before
+
+
+@pytest.mark.slow(seconds=10)
+def test_requests_for_progress_do_not_pile_up_above_the_limit(tmp_path: Path) -> None:
+    """They would fill the stream's inbox, which ends it. Each further stream has another inbox."""
+    with (Node(tmp_path, f"--max-client-bytes={4 * MIB}") as node,
+          Client(node.endpoint, timeout=60) as client,
+          closing(Binding(node.endpoint)) as binding):
+        client.publish(dict.fromkeys("abcde", bytes(MIB)))
+        binding.hello()
+        binding.stream(1, Kind.WATCH, watch(b"a", b"z", start_revision=1), window=1)
+        assert pb.WatchResponse.FromString(binding.message(1).body).created
+        for _ in range(80):
+            item = REQUEST.pack(1, 2, Kind.WATCH, 0, 0, 0, 0) + b"\x1a\0"
+            binding.send(REQUESTS, item * 10_000, 10_000)
+            binding.send(PING)
+            assert binding.next_reply()[0] == PONG
+        binding.send(TAKEN, struct.pack("<II", 1, 64 * MIB))
+        assert len(pb.WatchResponse.FromString(binding.message(1).body).events) == 5
+        progress = binding.message(1)
+        assert progress.code == Code.OK
+        assert pb.WatchResponse.FromString(progress.body).watch_id == -1
 
 
 def test_pieces_cannot_exceed_the_credit(small: Node) -> None:

@@ -12,7 +12,7 @@ Invariants:
   2. A message above PART_BYTES is sent in parts. Parts of different streams may interleave.
   3. Exactly one response, the last, has neither RESPONSE_MORE nor RESPONSE_PART.
   4. A watch may ask for progress although its client is above the memory limit, because a single
-     revision can be larger. The watch's inbox has a bound of its own.
+     revision can be larger. Further requests are then dropped until the stream has sent something.
 """
 
 from libc.string cimport memcpy
@@ -35,6 +35,7 @@ cdef class NativeStream(LocalClient):
     cdef uint64_t key          # of the connection
     cdef uint32_t id
     cdef bint is_watch
+    cdef bint asked            # for progress, since the stream has last sent something
     cdef bint bounded          # the client set a window
     cdef int64_t window        # bytes that may still be sent
     cdef bint waiting          # in table.waiting
@@ -79,6 +80,7 @@ cdef class NativeStream(LocalClient):
                                    RESPONSE_MORE | (RESPONSE_PART if self.left else 0), n)
             self.streams.take_output(s, d, n)
             self.window -= n
+            self.asked = False
         if s.finished:
             code, detail = code_of(s.status, s.text.p[:s.text.n].decode("utf-8", "replace"))
             self.finish(code, detail.encode())
@@ -120,8 +122,11 @@ cdef class NativeStreams(ResponseWriter):
         cdef Stream *s = self.streams.find(r.call)
         if s == NULL:
             return 0                         # its last response is about to be sent
-        if asks_progress:
-            return self.streams.feed(s, PROGRESS_MESSAGE, len(PROGRESS_MESSAGE))    # invariant 4
+        if asks_progress:                    # invariant 4
+            if r.asked and self.streams.accounts.over_limit(s.account):
+                return 0
+            r.asked = True
+            return self.streams.feed(s, PROGRESS_MESSAGE, len(PROGRESS_MESSAGE))
         r.feed(s, p, item.size)
         if not s.finished and not s.route.client_streams:
             self.streams.half_close(s)
