@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import secrets
 import threading
 import time
 from contextlib import suppress
@@ -11,7 +12,7 @@ from functools import partial
 from itertools import groupby
 
 from kvnode.base.errors import AppliedError, KvnodeError, UncertainError, reason_of
-from kvnode.cli.fault import EXIT_INTERRUPTED, EXIT_PARTIAL, EXIT_UNKNOWN, Fault
+from kvnode.cli.fault import EXIT_ARGS, EXIT_INTERRUPTED, EXIT_PARTIAL, EXIT_UNKNOWN, Fault
 from kvnode.cli.flags import Args, Flag, number, positional, refuse_both, switch
 from kvnode.cli.printing import write_line
 from kvnode.cli.session import client_command, connect
@@ -24,6 +25,7 @@ from kvnode.client.results import Event
 _PART_BYTES = 512 << 10
 """The maximum size of one transaction during the initial copy."""
 _REPORT_SECONDS = 30.0
+_PROBE_LEASE_SECONDS = 60
 
 
 @client_command(
@@ -58,6 +60,9 @@ def make_mirror(args: Args) -> None:
     old = os.fsencode(args.prefix)
     new = b"" if args.no_dest_prefix else os.fsencode(args.dest_prefix) or old
     with connect(args) as source, connect(there) as target:
+        if new.startswith(old) and _is_one_cluster(source, target):
+            raise Fault("the destination is the same cluster, so each copy would be copied again",
+                        EXIT_ARGS, "give a --prefix, and a --dest-prefix outside it")
         copy = _Copy(target, old, new, args.max_txn_ops)
         threading.Thread(target=copy.report, daemon=True).start()
         try:
@@ -70,6 +75,17 @@ def make_mirror(args: Args) -> None:
             if not copy.count:
                 raise
             raise copy.failure(reason_of(error), EXIT_PARTIAL) from None
+
+
+def _is_one_cluster(source: Client, target: Client) -> bool:
+    """Two clusters with the same flags have the same ID. Only a lease can tell those apart."""
+    if source.member_list().header.cluster_id != target.member_list().header.cluster_id:
+        return False
+    lease = target.grant(_PROBE_LEASE_SECONDS, secrets.randbits(62) + 1)
+    try:
+        return source.time_to_live(lease.id).ttl != -1
+    finally:
+        target.revoke(lease.id)
 
 
 @dataclass
@@ -110,11 +126,14 @@ class _Copy:
         revision = source.range(key, end, limit=1, keys_only=True).revision
         for page in Pager(partial(source.range, revision=revision)).pages(key, end):
             part: list[Operation] = []
+            size = 0
             for kv in page:
-                if part and sum(map(len, part)) + len(kv.value) > _PART_BYTES:
+                operation = put(self._renamed(kv.key), kv.value)
+                if size + len(operation) > _PART_BYTES:
                     self._write(part)
-                    part = []
-                part.append(put(self._renamed(kv.key), kv.value))
+                    part, size = [], 0
+                part.append(operation)
+                size += len(operation)
             self._write(part)
         return revision
 
