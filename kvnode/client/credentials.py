@@ -65,6 +65,9 @@ class Credentials(NamedTuple):
         """Creates the TLS context for https://, which offers `protocol`. Errors: CallerError."""
         import ssl
 
+        if self.key and not self.cert:
+            raise CallerError(f"the client key {self.key} needs its certificate: pass that as cert "
+                              "(--cert)")
         with _loading("the CA certificates", self.cacert):
             context = ssl.create_default_context(cafile=self.cacert or None)
         if self.cert:

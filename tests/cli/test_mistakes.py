@@ -61,6 +61,7 @@ def test_files_that_are_missing_or_swapped(bare: Run, tmp_path: Path) -> None:
         (f"--cacert {one.key}", f"CA certificates from {one.key}: that is not there in PEM"),
         (f"--cert {one.key} --key {one.cert}", "swapped"),
         (f"--cert {one.cert} --key {other.key}", "don't belong together"),
+        (f"--key {one.key}", "needs its certificate"),
         (f"--cacert {tmp_path}", f"{tmp_path}: Is a directory"),
     ):
         for name in "get a", f"backup --to {tmp_path} --follow":
