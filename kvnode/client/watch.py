@@ -174,6 +174,10 @@ class WatchStream:
                 raise ConnectionLost(error.text)    # all watches resume on a new stream
             self._refusals = 0
             watch._end(error)
+        elif response.created and response.watch_id != watch.id:
+            watch._end(RequestError.of_grpc(
+                Grpc.UNIMPLEMENTED, "the server ignores the IDs of watches, as `etcd grpc-proxy` "
+                "does, so their events can't be told apart: connect to the members directly"))
         elif response.created:
             self._refusals = 0
             await self._on_created(watch, response.header)

@@ -9,6 +9,7 @@ import pytest
 from google.protobuf.message import Message
 
 from kvnode.base.codes import Kind
+from kvnode.base.errors import RequestError
 from kvnode.client.credentials import Credentials, Login
 from kvnode.client.endpoints import parse_endpoints
 from kvnode.client.lease import AsyncLease
@@ -89,5 +90,19 @@ def test_progress_that_may_be_older_than_a_watch_does_not_skip_its_events(
         assert (await member.creation()).start_revision == resumed_at
         await watch.close()
         assert await reader == []
+
+    play(case)
+
+
+def test_a_watch_fails_if_the_server_chooses_its_own_ids() -> None:
+    """etcd's gRPC proxy counts from 0. The first watch would get the events of the second."""
+    async def case(member: Member) -> None:
+        reader = asyncio.create_task(AsyncWatch(WatchStream(member), b"k", start_revision=5).take())
+        id = (await member.creation()).watch_id
+        for response in (pb.WatchResponse(watch_id=0, created=True),
+                         pb.WatchResponse(watch_id=id, events=[{"kv": {"key": b"other"}}])):
+            member.responses.put_nowait(response)
+        with pytest.raises(RequestError, match="grpc-proxy"):
+            await reader
 
     play(case)
