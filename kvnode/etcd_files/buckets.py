@@ -255,8 +255,7 @@ def fill_store(
         txn.put(TREE_META, b"applied", _TWO.pack(index, term))
         txn.put(TREE_META, b"rev", _TWO.pack(revision, epoch)[: 8 if epoch == 2 else 16])
         txn.put(TREE_META, b"hash", state_hash.to_bytes(8, "little"))
-        if bump:
-            importer.pass_time(txn, revision - bump, revision)
+        importer.pass_time(txn, revision - bump, revision)
         if compacted:
             txn.put(TREE_META, b"compact", _FOUR.pack(*rows))
         txn.put(TREE_META, b"alarms", _alarms(file))

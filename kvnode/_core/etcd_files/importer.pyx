@@ -246,9 +246,11 @@ cdef class Importer:
 
     def pass_time(self, WriteTxn txn not None, uint64_t revision, int64_t raised):
         """Gives the time of `revision`, the last one imported, to the one that it is raised to."""
-        if revision == self.stamped:        # otherwise it has no record
+        if revision != self.stamped:        # it has no record, so its time is unknown
+            timeline_add(&self.w.timeline, revision, 0, 0)
+        elif raised != <int64_t>revision:
             timeline_add(&self.w.timeline, raised, 0, raised)
-            self.check(timeline_store(&self.w.timeline, self.w.ops, txn.txn))
+        self.check(timeline_store(&self.w.timeline, self.w.ops, txn.txn))
 
     cdef WriteTxn begin(self):
         cdef WriteTxn txn = WriteTxn(self.store)

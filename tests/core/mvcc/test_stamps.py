@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import random
+import struct
 from contextlib import closing
 from itertools import product
 from pathlib import Path
@@ -21,7 +22,7 @@ from kvnode._core.storage.lmdb_store import LmdbStore
 from kvnode._core.storage.store import Store
 from kvnode._core.storage.store_txn import TREE_META, TREE_REVS, TREE_STAMPS
 from kvnode.base.authors import ADDRESS, CERTIFICATE, author_of
-from kvnode.base.codes import Code, Kind
+from kvnode.base.codes import CHANGE_REPLACES, Code, Kind
 from kvnode.base.errors import CorruptionError
 from kvnode.base.limits import AUTHORS_MAX, MESSAGE_BYTES_MAX
 from kvnode.etcd_files.buckets import fill_store, small_buckets
@@ -296,6 +297,20 @@ def test_a_raised_revision_has_the_time_of_the_last_write(
     (tmp_path / "again").mkdir()
     with closing(imported(tmp_path / "again", again, bump=100)) as store:
         assert revision_at(store, NOON + 99) == TOO_OLD
+
+
+@pytest.mark.parametrize("bump", [0, 100])
+def test_a_recovery_gives_no_time_to_a_revision_that_had_none(tmp_path: Path, bump: int) -> None:
+    """The last writes have left no record, so the newest record is older than the state."""
+    (tmp_path / "again").mkdir()
+    with closing(imported(tmp_path, exported(written_at(NOON, NOON + 10).store), bump=9)) as store:
+        buckets = exported(store)
+    buckets[b"key"] = [row for row in buckets[b"key"] if row[0][7] != 3]    # deleted and freed
+    with closing(imported(tmp_path / "again", buckets, bump=bump)) as store:
+        machine = Machine(store, 1, 1)
+        machine.apply(struct.pack("<QQIIxB", machine.applied_index + 1, machine.applied_term,
+                                  1, 2, CHANGE_REPLACES))
+        assert machine.revision > 1000 and revision_at(store, NOON + 10) == TOO_OLD
 
 
 @pytest.mark.parametrize(("stamp", "valid"), [
