@@ -26,6 +26,7 @@ from tests.support.catch_up import generation, short_log_cluster
 from tests.support.cluster import serving
 from tests.support.linear import wait_until
 from tests.support.node import Node
+from tests.support.process import memory
 from tests.support.readers import pinning
 
 MIB = 1 << 20
@@ -335,3 +336,16 @@ def test_other_paused_readers_pin_nothing(tmp_path: Path) -> None:
         ):
             with contextlib.closing(Paused(node, path, request.SerializeToString())):
                 wait_unpinned(node)
+
+
+def test_finished_saves_keep_no_buffers(tmp_path: Path) -> None:
+    """Each of these kept 2.7 MiB until a full garbage collection."""
+    node = Node(tmp_path)
+    with node, Client(f"http://{node.address}", 60) as client:
+        client.put("large", bytes(700_000))
+        gateway, sizes = [node.process_ids()["gateway-0"]], []
+        for _ in range(15):
+            assert [*client.snapshot()]
+            sizes.append(memory(gateway).rss)
+    assert max(sizes) - sizes[0] < 12 * MIB, sizes
+    node.fsck()

@@ -81,7 +81,7 @@ class Export:
         self.txn = view.begin_read()
         small = small_buckets(self.txn, founders)
         self.store = view.borrow()
-        self.exporter = Exporter(self.txn, small, self.store.base.release)
+        self.exporter: Exporter | None = Exporter(self.txn, small, self.store.base.release)
         self.thread = threading.Thread(target=self._run, name="export", daemon=True)
         self.thread.start()
 
@@ -108,7 +108,8 @@ class Export:
         with self.changed:
             self.stopped = self.stopped or _StoppedError(code, why)
             self.changed.notify()
-        self.exporter.stop()
+        if exporter := self.exporter:
+            exporter.stop()
 
     def release_database(self) -> None:
         """Fail the export if it still reads the database. Blocking: until its transaction ends."""
@@ -142,6 +143,7 @@ class Export:
 
     def _read_database(self) -> bytes:
         """Send or spool the whole database file, and return its SHA-256."""
+        assert self.exporter is not None
         try:
             self.unsent_bytes = self.exporter.plan()
             digest = hashlib.sha256()
@@ -157,6 +159,7 @@ class Export:
             return digest.digest()
         finally:
             self.txn.end()
+            self.exporter = None    # its buffers must not wait for the garbage collector
             self.database_released.set()
             self.turns.loop.call_soon_threadsafe(self.view.give_back, self.store)
 
