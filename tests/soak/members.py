@@ -112,3 +112,9 @@ class Members(Cluster):
 
         wait_until("the cluster has a leader", is_found, SETTLE_SECONDS)
         return found[0]
+
+    def move_leader(self, leader: Node, to: Node) -> Node:
+        """Tries to transfer the leadership. Returns whichever member leads afterwards."""
+        with suppress(PeerError, RequestError):
+            self.direct[leader].move_leader(self.direct[to].status().header.member_id)
+        return self.leader()

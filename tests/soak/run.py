@@ -56,7 +56,7 @@ def wait_all(conditions: Mapping[str, Callable[[], object]]) -> str:
 class Soak:
     """One run. `stack` ends its threads and processes."""
 
-    def __init__(self, evidence: Evidence, stack: ExitStack, seconds: float, seed: int) -> None:
+    def __init__(self, evidence: Evidence, stack: ExitStack, seed: int) -> None:
         self.evidence, self.stack, self.rng = evidence, stack, random.Random(seed)
         self.tools: list[Server] = []
         self.temporary, self.archive = evidence.folder / "tmp", evidence.folder / "archive"
@@ -77,7 +77,7 @@ class Soak:
         self.rendered = Rendered(evidence, members)
         self.start_tool("kvnode render", self.rendered.process)
         self.archiver = ArchiverProcess(
-            self.archive, ",".join(members.urls["grpc"]), f"--every={max(seconds / 8, 30):.0f}s",
+            self.archive, ",".join(members.urls["grpc"]), "--every=40s",
             *members.login_flags("grpc", "root"))
         self.start_tool("kvnode backup", self.archiver)
 
@@ -125,8 +125,9 @@ class Soak:
     def inject(self, kind: str, at_leader: bool) -> None:
         """Causes one fault, ends it, and waits until everything works again."""
         leader, (spared, *mortal) = self.members.leader(), self.members.nodes
-        if at_leader and leader is spared:
-            kind = kind.replace("kill", "freeze")
+        if at_leader and leader is spared and kind.startswith("kill"):
+            leader = self.members.move_leader(leader, self.rng.choice(mortal))
+            at_leader = leader is not spared
         nodes = mortal if kind.startswith("kill") else self.members.nodes
         choice = self.rng.choice([node for node in nodes if node is not leader])
         victims = mortal if kind == "kill two members" else [leader if at_leader else choice]
@@ -225,7 +226,7 @@ def run(folder: Path, seconds: float, seed: int) -> Evidence:
     """Runs a soak with faults for `seconds`, and leaves its evidence in the empty `folder`."""
     evidence = Evidence(folder)
     with ExitStack() as stack:
-        soak = Soak(evidence, stack, seconds, seed)
+        soak = Soak(evidence, stack, seed)
         soak.wait_progress()
         until, faults = time.monotonic() + seconds, soak.faults()
         while time.monotonic() < until:
