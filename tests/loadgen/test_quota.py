@@ -16,7 +16,7 @@ from kvnode import Client
 from kvnode.base.limits import MIB
 from kvnode.cli.main import run
 from kvnode.loadgen.quota import UNSEEN_RUNS, Quota, QuotaError
-from kvnode.loadgen.sandbox import PARENT_PREFIX, Sandbox
+from kvnode.loadgen.sandbox import PARENT_PREFIX, PRELOAD_TXN_BYTES, Sandbox
 from kvnode.loadgen.target import Target
 from kvnode.loadgen.workload import read_workload
 from tests.loadgen.loads import ETCD, errors, load, needs_etcd, url
@@ -108,7 +108,9 @@ def test_runs_that_do_not_see_each_other_load_their_keys_in_parts(tmp_path: Path
         fill(23)
         with ThreadPoolExecutor(6) as pool:
             outcomes = [pool.submit(fill, 140) for _ in range(6)]
-        assert root.status().db_size_in_use < 0.8 * 48 * MIB and not root.alarms().alarms
+        # All six may find room for one more request at the same moment.
+        assert root.status().db_size_in_use < 0.8 * 48 * MIB + 5 * PRELOAD_TXN_BYTES
+        assert not root.alarms().alarms
         assert {type(one.exception()) for one in outcomes} <= {QuotaError, type(None)}
 
 
