@@ -12,7 +12,7 @@ import pytest
 
 from kvnode import Client
 from tests.support.cluster import Cluster, serving
-from tests.support.process import descendants
+from tests.support.process import descendants, send_signal
 
 TTL = 6
 """Too short for pings to notice the stopped member."""
@@ -35,7 +35,7 @@ def test_no_lock_is_lost(role: str, tmp_path: Path) -> None:
         client.put("timer", lease=client.grant(TTL + 5).id)
         timer = client.watch("timer")
         for pid in {stopped.pid, *descendants(stopped.pid)}:
-            os.kill(pid, signal.SIGSTOP)
+            send_signal(pid, signal.SIGSTOP)
             stack.callback(os.kill, pid, signal.SIGCONT)
         assert next(timer).type == "DELETE"
         assert not lost

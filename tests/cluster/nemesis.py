@@ -19,6 +19,7 @@ import grpc
 from tests.support.cluster import Cluster
 from tests.support.linear import Load, Verdict
 from tests.support.node import Node
+from tests.support.process import send_signal
 
 ELECTION_SECONDS = 1.0   # the default
 LONG_SECONDS = 2.5 * ELECTION_SECONDS
@@ -69,7 +70,7 @@ def suspended(node: Node, role: str = "") -> Iterator[None]:
     else:
         pids = node.pids()
     for pid in pids:
-        os.kill(pid, signal.SIGSTOP)
+        send_signal(pid, signal.SIGSTOP)
     try:
         yield
     finally:

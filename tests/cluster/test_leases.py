@@ -26,6 +26,7 @@ from tests.support.cluster import Cluster, serving
 from tests.support.etcd import find, why_missing
 from tests.support.node import Node
 from tests.support.outcomes import start
+from tests.support.process import send_signal
 
 FLAGS = ("--flush-interval", "200ms")
 WAIT_SECONDS_MAX = 240.0
@@ -160,7 +161,7 @@ def test_a_deposed_leader_renews_nothing(cluster: Cluster) -> None:
         leases = [client.grant(2).id for _ in range(20)]
         assert waiting.keep_alive(leases[0]).ttl == 2
         pid = deposed.process_ids()["consensus"]
-        os.kill(pid, signal.SIGSTOP)
+        send_signal(pid, signal.SIGSTOP)
         try:
             asked = [
                 start(waiting, Kind.LEASE_KEEP_ALIVE, encode_lease(lease, False))

@@ -19,6 +19,7 @@ from tests.support.binding import Binding, put
 from tests.support.cluster import Cluster, serving
 from tests.support.linear import wait_until
 from tests.support.node import Node
+from tests.support.process import send_signal
 
 WAIT_SECONDS = 60.0
 
@@ -136,7 +137,7 @@ def test_client_fails_over_from_a_stalled_leader(cluster: Cluster) -> None:
         with Client(endpoints_from(cluster, leader), timeout=WAIT_SECONDS) as client:
             client.put(role, "1")
             for pid in pids:
-                os.kill(pid, signal.SIGSTOP)
+                send_signal(pid, signal.SIGSTOP)
             stopped = time.monotonic()
             try:
                 client.put(role, "2")

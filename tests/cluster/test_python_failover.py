@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 import signal
 import time
 from collections.abc import Iterable, Iterator
@@ -14,7 +13,7 @@ import pytest
 from kvnode.base.errors import UnavailableError, UncertainError
 from tests.support.cluster import Cluster, serving
 from tests.support.etcd import etcd_cluster, find, why_missing
-from tests.support.process import Server
+from tests.support.process import Server, send_signal
 from tests.support.styles import STYLES, run
 
 MOVE_SECONDS_MAX = 12.0     # normally 4 s, but a busy machine takes longer
@@ -45,10 +44,10 @@ def start(servers: Iterable[Server]) -> None:
         list(pool.map(lambda one: one.start(), servers))
 
 
-def send_signal(server: Server, number: signal.Signals) -> None:
+def signal_member(server: Server, number: signal.Signals) -> None:
     """Sends a signal to all processes of a member."""
     for pid in server.pids():
-        os.kill(pid, number)
+        send_signal(pid, number)
 
 
 @pytest.mark.slow(seconds=120)
@@ -60,7 +59,7 @@ def test_client_fails_over_from_a_suspended_member(members: dict[str, Server], s
         await client.put("k", "1")
         for turn in range(2):
             stopped = members[client.endpoint]
-            send_signal(stopped, signal.SIGSTOP)
+            signal_member(stopped, signal.SIGSTOP)
             try:
                 began = time.monotonic()
                 if turn:
@@ -73,7 +72,7 @@ def test_client_fails_over_from_a_suspended_member(members: dict[str, Server], s
                 assert time.monotonic() - began < MOVE_SECONDS_MAX
                 assert members[client.endpoint] is not stopped
             finally:
-                send_signal(stopped, signal.SIGCONT)
+                signal_member(stopped, signal.SIGCONT)
 
     run(case, style, list(members))
 

@@ -22,6 +22,7 @@ from tests.ecosystem import programs
 from tests.ecosystem.suite import need
 from tests.support.cluster import Cluster, serving
 from tests.support.node import ROOT, Node
+from tests.support.process import send_signal
 from tests.support.slow_link import SlowLink
 
 DEFAULT_TIMEOUT_SECONDS = 5
@@ -132,7 +133,7 @@ def test_a_frozen_member_is_left(
         watcher.ask("watch", prefix=b"k", start_revision=0)
         caller.put(b"before")
         for pid in frozen.pids():
-            os.kill(pid, signal.SIGSTOP)
+            send_signal(pid, signal.SIGSTOP)
             stack.callback(os.kill, pid, signal.SIGCONT)
         with within(DEFAULT_TIMEOUT_SECONDS, "a call and a watch"):
             if language == "grpc":      # without a session, a write can't be resent

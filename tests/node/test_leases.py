@@ -23,6 +23,7 @@ from tests.support.etcd import find, why_missing
 from tests.support.node import Node
 from tests.support.node_storage import metric
 from tests.support.outcomes import start
+from tests.support.process import send_signal
 
 SHAPES: dict[str, dict[str, str]] = {
     "unix": {},
@@ -67,7 +68,7 @@ def until(condition: Callable[[], bool], seconds: float, every: float = 0.02) ->
 def stopped(node: Node, role: str) -> Iterator[None]:
     """Suspends one of the node's processes for the duration of the block."""
     pid = next(pid for name, pid in node.process_ids().items() if name.startswith(role))
-    os.kill(pid, signal.SIGSTOP)
+    send_signal(pid, signal.SIGSTOP)
     try:
         yield
     finally:

@@ -45,6 +45,7 @@ from tests.support.binding import (
     watch,
 )
 from tests.support.node import ROOT, Node
+from tests.support.process import send_signal
 
 LEASE_NOT_FOUND, REQUEST_TOO_LARGE, APPLIED = 11, 14, 26
 Connect = Callable[[], Binding]
@@ -120,7 +121,7 @@ def test_session_can_be_resumed_until_it_is_closed(connect: Connect, binding: Bi
 
 def test_nothing_is_accepted_before_hello_ok(node: Node, binding: Binding) -> None:
     applier = node.process_ids()["applier"]
-    os.kill(applier, signal.SIGSTOP)        # so that the session can't be opened yet
+    send_signal(applier, signal.SIGSTOP)        # so that the session can't be opened yet
     try:
         binding.send(HELLO, kvnodepb.Hello(version_max=1, want_session=True).SerializeToString())
         binding.send(PING)

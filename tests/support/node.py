@@ -18,7 +18,7 @@ from pathlib import Path
 
 from kvnode.cli.maintenance import verify
 from tests.support.paths import ROOT
-from tests.support.process import Server, descendants, free_ports
+from tests.support.process import Server, descendants, free_ports, send_signal
 from tests.support.warm import Warm
 
 CLI = [sys.executable, "-m", "tests.support.patched_node"]
@@ -92,7 +92,7 @@ class Node(Server):
         """Sends a signal to all of the node's processes that have this role."""
         for name, pid in self.process_ids().items():
             if name.startswith(role):
-                os.kill(pid, number)
+                send_signal(pid, number)
 
     def fsck(self) -> str:
         """Runs `kvnode verify` on a stopped node. Returns its output or raises AssertionError.

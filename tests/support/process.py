@@ -142,6 +142,19 @@ def alive(pid: int) -> bool:
     return stat is not None and stat[0] != "Z"
 
 
+def send_signal(pid: int, number: int) -> None:
+    """Like os.kill, but SIGSTOP waits for its effect.
+
+    The kernel hands it to one thread. Until that thread runs, the others may still serve requests.
+    """
+    os.kill(pid, number)
+    deadline = time.monotonic() + 2     # the thread may be waiting for a disk
+    while number == signal.SIGSTOP and time.monotonic() < deadline:
+        if (stat := _stat(pid)) is None or stat[0] in "TtZ":
+            return
+        time.sleep(0.001)
+
+
 def cpu_seconds(pid: int) -> float:
     """Returns a process's user plus system time (10 ms resolution), or 0.0 if it is gone."""
     stat = _stat(pid)
