@@ -29,6 +29,7 @@ if TYPE_CHECKING:
 
 _Row = tuple[dict[str, Any], str]
 """An item of `backup list`, for JSON and as a line."""
+_SPARE_BYTES = 256 << 10     # otherwise the archiver keeps buffers of 8 MiB after its snapshots
 _CALL_SECONDS = 30.0
 _PLACE = Flag("to from", "A directory, or a URL such as s3://bucket/folder", metavar="PLACE")
 
@@ -102,8 +103,10 @@ def _follow(args: Args, archive: Archive) -> None:
 
     from kvnode.backup.archiver import Archiver, serve_metrics
     from kvnode.backup.follower import CALL_SECONDS, WatchClient
+    from kvnode.base import malloc
     from kvnode.client.client import Client
 
+    malloc.limit_spare(_SPARE_BYTES)
     urls = endpoints(args)
 
     def connect_at(make: Callable[..., Any], timeout: float, turn: int) -> Any:

@@ -101,8 +101,7 @@ class Soak:
 
     def start_tool(self, name: str, tool: Server) -> None:
         tool.name, tool.tail = name, Log(self.evidence, name.removeprefix("kvnode "))
-        # By default, malloc keeps some of the archiver's freed buffers of 8 MiB, at random.
-        tool.env |= {"TMPDIR": str(self.temporary), "MALLOC_MMAP_THRESHOLD_": str(128 << 10)}
+        tool.env["TMPDIR"] = str(self.temporary)
         self.stack.callback(tool.kill)
         tool.start(WAIT_SECONDS_MAX)
         self.tools.append(tool)

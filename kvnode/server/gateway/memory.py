@@ -10,7 +10,6 @@ allocate.
 from __future__ import annotations
 
 import asyncio
-import ctypes
 import gc
 import os
 import resource
@@ -21,6 +20,7 @@ from kvnode._core.admission.memory_accounts import MemoryAccounts
 from kvnode._core.gateway.native_sockets import NativeSockets
 from kvnode._core.shared import metrics
 from kvnode._core.shared.connection_errors import log
+from kvnode.base import malloc
 from kvnode.base.config import Config
 from kvnode.base.limits import GIB, KIB, MIB
 from kvnode.server.gateway.turns import QUIET_SECONDS, seconds_to_next
@@ -41,7 +41,6 @@ GROWTH_BYTES = 4 * MIB
 SMALL_BYTES = 256 * KIB
 PATIENCE_SECONDS = 0.25  # clients below SMALL_BYTES are spared for this long
 GIVE_UP_SECONDS = 10.0
-M_TRIM_THRESHOLD, M_MMAP_THRESHOLD = -1, -3
 
 
 def create_accounts(config: Config) -> MemoryAccounts:
@@ -54,12 +53,7 @@ class ProcessMemory:
 
     def __init__(self, spare: int) -> None:
         self.statm = os.open("/proc/self/statm", os.O_RDONLY)
-        libc = ctypes.CDLL(None)
-        self.trim = getattr(libc, "malloc_trim", None)      # only glibc has it
-        if self.trim is not None:
-            # By default, the arena of libzmq's thread keeps up to 64 MiB, even after malloc_trim.
-            libc.mallopt(M_TRIM_THRESHOLD, min(spare, 64 * MIB))
-            libc.mallopt(M_MMAP_THRESHOLD, min(spare, 64 * MIB) // 2)
+        malloc.limit_spare(spare)
 
     def size(self) -> int:
         _, resident, in_files, _ = os.pread(self.statm, 128, 0).split(maxsplit=3)
@@ -68,8 +62,7 @@ class ProcessMemory:
     def collect(self) -> None:
         """Return unused memory to the system."""
         gc.collect()
-        if self.trim is not None:
-            self.trim(0)
+        malloc.trim()
 
 
 class MemoryGuard:

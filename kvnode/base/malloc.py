@@ -1,0 +1,28 @@
+"""Makes glibc's malloc return free memory to the system. With another C library, this does nothing.
+
+Callers: processes that run for long and handle large buffers, which are gateways and the archiver.
+"""
+
+import ctypes
+
+_M_TRIM_THRESHOLD, _M_MMAP_THRESHOLD = -1, -3
+_libc = ctypes.CDLL(None)
+_is_glibc = hasattr(_libc, "malloc_trim")
+
+
+def limit_spare(spare_bytes: int) -> None:
+    """Lets each arena keep at most this much free memory at its end. The most is 64 MiB.
+
+    By default, malloc raises its limits whenever a large buffer is freed. The arena of a thread
+    then keeps up to 64 MiB, even after `trim`.
+    """
+    if _is_glibc:
+        spare_bytes = min(spare_bytes, 64 << 20)
+        _libc.mallopt(_M_TRIM_THRESHOLD, spare_bytes)
+        _libc.mallopt(_M_MMAP_THRESHOLD, spare_bytes // 2)
+
+
+def trim() -> None:
+    """Returns the free pages of all arenas."""
+    if _is_glibc:
+        _libc.malloc_trim(0)
