@@ -162,10 +162,14 @@ def cpu_seconds(pid: int) -> float:
 
 
 def memory(pids: Sequence[int]) -> Memory:
-    """Sums smaps_rollup over the processes."""
+    """Sums smaps_rollup over the processes. One that has just exited, as copiers do, counts as 0."""
     sums = {"Rss": 0, "Pss": 0, "Pss_Anon": 0, "Pss_Shmem": 0}
     for pid in pids:
-        for line in Path(f"/proc/{pid}/smaps_rollup").read_text().splitlines()[1:]:
+        try:
+            text = Path(f"/proc/{pid}/smaps_rollup").read_text()
+        except (FileNotFoundError, ProcessLookupError):
+            continue
+        for line in text.splitlines()[1:]:
             name, _, rest = line.partition(":")
             if name in sums:
                 sums[name] += int(rest.split()[0]) * 1024
