@@ -78,6 +78,7 @@ class Node(Raft):
 
     def _tick_leader(self) -> None:
         config = self.config
+        replication.trim_tail(self)     # a follower may have stopped to replicate
         stalled = self.log.in_flight[0].tick if self.log.in_flight else self.now
         if not self.sole and self.now - stalled >= config.election_ticks:
             election.give_up_leadership(self)
@@ -340,8 +341,6 @@ class Node(Raft):
             reads.advance(self)
         if self.progress and not self.quiet:
             replication.replicate(self)
-            if self.log.tail:
-                replication.trim_tail(self)
         return maybe_take(self)
 
     def on_persisted(self, number: int) -> None:

@@ -176,6 +176,7 @@ def on_append_response(r: Raft, message: Message) -> None:
         progress.become_replicate()
     if advanced:
         maybe_commit(r)
+        trim_tail(r)
     if r.transferee == member and progress.match == log.last_index:
         r.send_to(member, TIMEOUT_NOW)
 
