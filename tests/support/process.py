@@ -162,7 +162,7 @@ def cpu_seconds(pid: int) -> float:
 
 
 def memory(pids: Sequence[int]) -> Memory:
-    """Sums smaps_rollup over the processes. One that has just exited, as copiers do, counts as 0."""
+    """Sums smaps_rollup over the processes. One that has just exited counts as 0."""
     sums = {"Rss": 0, "Pss": 0, "Pss_Anon": 0, "Pss_Shmem": 0}
     for pid in pids:
         try:
