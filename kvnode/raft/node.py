@@ -78,7 +78,6 @@ class Node(Raft):
 
     def _tick_leader(self) -> None:
         config = self.config
-        replication.trim_tail(self)     # a follower may have stopped to replicate
         stalled = self.log.in_flight[0].tick if self.log.in_flight else self.now
         if not self.sole and self.now - stalled >= config.election_ticks:
             election.give_up_leadership(self)
@@ -340,7 +339,8 @@ class Node(Raft):
         if self.reads.waiting or self.reads.remote or self.reads.forwarded:
             reads.advance(self)
         if self.progress and not self.quiet:
-            replication.replicate(self)
+            if not replication.replicate(self):
+                replication.trim_tail(self)     # the tail is kept only for those that replicate
         return maybe_take(self)
 
     def on_persisted(self, number: int) -> None:

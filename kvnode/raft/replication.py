@@ -49,14 +49,17 @@ def append(r: Raft, data: bytes) -> tuple[Index, Term]:
     return index, r.term
 
 
-def replicate(r: Raft) -> None:
+def replicate(r: Raft) -> bool:
     """Send every follower the entries it lacks, as far as its window allows.
 
     A new commit index travels with those entries. It gets an APPEND of its own only if it covers
     the whole log, because otherwise a higher one is about to follow.
+    Return whether all followers are in the state REPLICATE.
     """
-    last, committed = r.log.last_index, r.log.committed
+    last, committed, steady = r.log.last_index, r.log.committed, True
     for member, progress in r.progress.items():
+        if progress.state != REPLICATE:
+            steady = False
         if progress.state == SNAPSHOT:
             continue
         while not progress.paused and (progress.next <= last or progress.state == PROBE):
@@ -65,6 +68,7 @@ def replicate(r: Raft) -> None:
         if committed == last and progress.sent_commit < progress.match \
                 and progress.state == REPLICATE:
             send_append(r, member, progress, CONTEXT_COMMIT)
+    return steady
 
 
 def send_append(r: Raft, member: MemberID, progress: Progress, context: int = 0) -> bool:
