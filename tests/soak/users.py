@@ -47,7 +47,8 @@ class User(threading.Thread):
     def run(self) -> None:
         while not self.ending.is_set():
             with self.evidence.guard(self.name):
-                self.successes += self.step()
+                if self.step():     # which may count successes of its own
+                    self.successes += 1
             self.ending.wait(self.pause_seconds)
 
     def finish(self) -> None:
