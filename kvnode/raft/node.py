@@ -339,7 +339,8 @@ class Node(Raft):
         if self.reads.waiting or self.reads.remote or self.reads.forwarded:
             reads.advance(self)
         if self.progress and not self.quiet:
-            if not replication.replicate(self):
+            steady = replication.replicate(self)
+            if not steady:
                 replication.trim_tail(self)     # the tail is kept only for those that replicate
         return maybe_take(self)
 
