@@ -5,11 +5,10 @@ KVNODE_CLIENT_ONLY=1       builds only what clients need, as on every system but
 KVNODE_TEST_EXT=0          leaves tests/ext out of an editable or in-place build
 KVNODE_SANITIZE=1          AddressSanitizer and UndefinedBehaviorSanitizer
 KVNODE_SANITIZE=thread     ThreadSanitizer
-KVNODE_COVERAGE=1          line tracing
 CFLAGS=-O0                 overrides the flags below, for C and C++
 
 All kinds of builds share build/cython and build/extensions, and compile only the files that have
-changed. Remove build/extensions after you change the flags.
+changed. Remove build/ after you change the flags or the directives.
 """
 
 import glob
@@ -26,11 +25,12 @@ from setuptools.command.build_ext import build_ext
 from setuptools.modified import newer_group
 
 SANITIZE = {"1": "address,undefined", "thread": "thread"}.get(os.environ.get("KVNODE_SANITIZE", ""))
-COVERAGE = os.environ.get("KVNODE_COVERAGE") == "1"
 ONLY = set(filter(None, os.environ.get("KVNODE_EXT", "").split(",")))
 CLIENT_ONLY = sys.platform != "linux" or os.environ.get("KVNODE_CLIENT_ONLY") == "1"
 IN_PLACE = "--inplace" in sys.argv or "editable_wheel" in sys.argv
 JOBS = os.cpu_count() or 1
+# Cython puts its support code, such as memoryviews, into this module instead of into each one.
+CYTHON_RUNTIME = "kvnode._core._cython_runtime"
 
 CLIENT_SOURCES = [
     "kvnode/_core/client/forks.pyx",
@@ -62,7 +62,7 @@ if CLIENT_ONLY:
 elif IN_PLACE and os.environ.get("KVNODE_TEST_EXT") != "0":
     sources += glob.glob("tests/ext/*.pyx")    # test extensions are never installed
 
-extensions = []
+extensions = [Extension(CYTHON_RUNTIME, [], extra_compile_args=flags, extra_link_args=links)]
 for path in sorted(sources):
     name = os.path.splitext(os.path.basename(path))[0]
     if ONLY and name not in ONLY:
@@ -116,6 +116,7 @@ def translate() -> list[Extension]:
         extensions,
         build_dir="build/cython",
         nthreads=JOBS,
+        shared_utility_qualified_name=CYTHON_RUNTIME,
         compiler_directives={
             "language_level": 3,
             "boundscheck": False,
@@ -124,7 +125,10 @@ def translate() -> list[Extension]:
             "initializedcheck": False,
             "embedsignature": True,
             "binding": False,
-            "linetrace": COVERAGE,
+            # These three and CYTHON_RUNTIME halve the time of the C compiler.
+            "auto_pickle": False,
+            "optimize.unpack_method_calls": False,
+            "emit_code_comments": False,
         },
     )
 

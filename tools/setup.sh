@@ -1,5 +1,5 @@
 #!/bin/sh
-# Installs kvnode into .venv with `pip install -e .`, and the packages that uv.lock pins.
+# Installs kvnode into .venv as an editable package, and the packages that uv.lock pins.
 #
 #     tools/setup.sh dev    everything, for `make setup`
 #     tools/setup.sh run    without the test tools and test extensions, for `make run`
@@ -23,15 +23,22 @@ die() { say "$*"; exit 1; }
 need() {
   command -v apt-get >/dev/null \
     || die "missing: $* (names of Debian packages); install them, then run this again"
+  advice="Run this, then try again:
+    sudo apt-get update && sudo apt-get install $*"
   as=
   if [ "$(id -u)" != 0 ]; then
     sudo -n true 2>/dev/null && as="sudo -n" \
-      || die "no permission to install $*: run 'sudo apt-get install $*', then try again"
+      || die "some packages are missing. $advice"
   fi
   say "installing $*"
   $as apt-get -qq update >/dev/null || say "apt-get update failed; using the existing package lists"
   $as env DEBIAN_FRONTEND=noninteractive apt-get -qq -y install --no-install-recommends "$@" \
-    >/dev/null || die "apt-get could not install $*"
+    >/dev/null || die "apt-get failed. $advice"
+}
+
+check_python_version() {
+  "$python" -c 'import sys; sys.exit(sys.version_info < (3, 11))' \
+    || die "Python 3.11 or newer is needed, $python is $("$python" -V 2>&1): set PYTHON to another"
 }
 
 packages_sum() { { pwd; uname -sm; cat pyproject.toml uv.lock tools/setup.sh; } | cksum; }
@@ -63,29 +70,40 @@ rm -f .venv/setup-stamp
 
 python=.venv/bin/python
 [ -x $python ] || python=${PYTHON:-python3}
-if ! command -v "$python" >/dev/null; then
-  [ "$python" = python3 ] || die "$python is missing: set PYTHON to Python 3.11 or newer"
-  need python3 python3-venv python3-dev
-fi
-"$python" -c 'import sys; sys.exit(sys.version_info < (3, 11))' \
-  || die "Python 3.11 or newer is needed, $python is $("$python" -V 2>&1): set PYTHON to another"
 
-# Check for compilers, Python's headers, and system libraries that are not on PyPI.
+# Collect all that is missing and not on PyPI, so that one command can install it.
 missing=
+if command -v "$python" >/dev/null; then
+  check_python_version
+  "$python" -c 'import ensurepip, venv' 2>/dev/null || missing="$missing python3-venv"
+  headers=$("$python" -c 'import sysconfig; print(sysconfig.get_path("include"))')
+  [ -e "$headers/Python.h" ] || missing="$missing python3-dev"
+  # If lmdb has no wheel for this Python, it is built from source, which needs patch.
+  tag=$("$python" -c 'import sys; print("cp%d%d" % sys.version_info[:2])')
+  grep -q "/lmdb-.*-$tag-" uv.lock || command -v patch >/dev/null || missing="$missing patch"
+elif [ "$python" = python3 ]; then
+  missing="python3 python3-venv python3-dev patch"
+else
+  die "$python is missing: set PYTHON to Python 3.11 or newer"
+fi
 command -v cc >/dev/null || missing="$missing gcc libc6-dev"
 command -v c++ >/dev/null || missing="$missing g++"
 echo '#include <lmdb.h>' | cc -E - >/dev/null 2>&1 || missing="$missing liblmdb-dev"
 echo '#include <nghttp2/nghttp2.h>' | cc -E - >/dev/null 2>&1 || missing="$missing libnghttp2-dev"
-"$python" -c 'import ensurepip, venv' 2>/dev/null || missing="$missing python3-venv"
-"$python" -c 'import os, sys, sysconfig
-sys.exit(not os.path.exists(os.path.join(sysconfig.get_path("include"), "Python.h")))' \
-  || missing="$missing python3-dev"
 # shellcheck disable=SC2086
-[ -z "$missing" ] || need $missing
+[ -z "$missing" ] || { need $missing; check_python_version; }
 
 pip() { .venv/bin/python -m pip -q --disable-pip-version-check "$@"; }
 
-# uv only reads the lock file. pip installs, because it knows this machine's mirror and proxy.
+# uv installs several times as fast as pip, but it does not read pip's settings. So pip takes over
+# if those name a mirror or a proxy, or if uv fails.
+install() {
+  if ! .venv/bin/python -m pip config list | grep -q 'index\|proxy'; then
+    .venv/bin/uv -q --system-certs pip install --python .venv --no-deps "$@" 2>/dev/null && return
+  fi
+  pip install --no-deps "$@" || die "pip could not install a package: its message is above"
+}
+
 if ! is_done packages "$packages"; then
   rm -f .venv/packages-stamp
   [ -x .venv/bin/python ] || { say "creating .venv"; "$python" -m venv .venv; }
@@ -96,24 +114,19 @@ if ! is_done packages "$packages"; then
   .venv/bin/uv -q export --frozen --all-extras --no-default-groups --group $group \
     --no-emit-project > .venv/requirements.txt
   say "installing $(grep -c '^[a-z]' .venv/requirements.txt) Python packages"
-  pip install --no-deps -r .venv/requirements.txt
+  install -r .venv/requirements.txt
 fi
 
-# pip would hide the progress, so the extensions are built first. pip then finds them up to date.
-say "building the extensions (this takes a few minutes the first time)"
+# The installer would hide the progress, so build first. It then finds the extensions up to date.
 export KVNODE_TEST_EXT=$test_extensions
-{ .venv/bin/python -u setup.py -q build_ext --inplace 2>&1 && echo "build succeeded"; } \
-  | tee build.log | grep --line-buffered '^\[' >&2 || true
-grep -qx "build succeeded" build.log \
-  || { grep -v '^\[\|^Compiling ' build.log | tail -40 >&2; die "the build failed, see build.log"; }
-rm build.log
+.venv/bin/python tools/build.py || die "the build failed"
 
 if ! is_done packages "$packages"; then
   say "installing kvnode"
-  pip install --no-deps --no-build-isolation -e .
+  install --no-build-isolation -e .
   set_done packages "$packages"
 fi
 # Precompile, or node processes would recompile at every start if they cannot write bytecode.
-.venv/bin/python -m compileall -q kvnode
+.venv/bin/python -m compileall -q -j 0 kvnode
 set_done setup "$sources"
 say "done"

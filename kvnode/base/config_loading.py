@@ -34,7 +34,7 @@ HIDDEN = "(hidden)"
 # Prefixes of variables that other code reads.
 _OTHER_VARIABLES = (
     "KVNODE_ENDPOINTS", "KVNODE_TOKEN", "KVNODE_CURVE", "KVNODE_EXT", "KVNODE_SANITIZE",
-    "KVNODE_COVERAGE", "KVNODE_FAILPOINT", "KVNODE_SEED", "KVNODE_PEERS", "KVNODE_IDENTITY",
+    "KVNODE_FAILPOINT", "KVNODE_SEED", "KVNODE_PEERS", "KVNODE_IDENTITY",
     "ETCD_UNSUPPORTED_ARCH",
 )  # fmt: skip
 _TYPES = {name: type(option.default) for name, option in OPTIONS.items()} | {CONFIG_FILE: str}
