@@ -92,8 +92,8 @@ wheel: setup
 	  && mv "$$plain"/*.tar.gz $(DIST)
 
 data-rewrite: setup
-	@KVNODE_REWRITE=1 $(PY) -m pytest -q tests/raft tests/state tests/docs/test_pages.py \
-		tests/base/test_codes.py tests/docs/test_protocol_page.py
+	@KVNODE_REWRITE=1 $(PY) -m pytest -q tests/unit/raft tests/unit/state tests/docs/test_pages.py \
+		tests/unit/base/test_codes.py tests/docs/test_protocol_page.py
 
 clean:
 	rm -rf build kvnode.egg-info $(VENV)

@@ -2,8 +2,8 @@
 
     python tools/checks.py [NAME ...]
 
-Prints the findings and exits with status 1 if any check fails. `tests/tools/test_lint.py` runs the
-same checks.
+Prints the findings and exits with status 1 if any check fails. `tests/unit/tools/test_lint.py`
+runs the same checks.
 """
 
 from __future__ import annotations
@@ -102,7 +102,7 @@ def check_mypy() -> list[str]:
 
 
 def check_stubs() -> list[str]:
-    """Finds Cython modules that mypy can't see. tests/core/test_stubs.py checks their content."""
+    """Finds Cython modules that mypy can't see. test_stubs.py checks what the stubs say."""
     return [f"{path.relative_to(ROOT)}: add a .pyi stub next to it"
             for path in cython_modules() if not path.with_suffix(".pyi").exists()]
 

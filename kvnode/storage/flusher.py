@@ -18,7 +18,8 @@ Invariants:
  F7 A write that finds the disk full gives back the space that it took.
  F8 New data is refused while a delete of all keys still fits. The file's free pages count as space.
 
-tests/storage/test_flusher.py checks each of them, and tests/faults/test_full_disk.py on real disks.
+tests/unit/storage/test_flusher.py checks each of them, and tests/faults/test_full_disk.py on real
+disks.
 """
 
 from __future__ import annotations

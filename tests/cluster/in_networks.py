@@ -20,15 +20,15 @@ from kvnode.base.errors import KvnodeError
 from kvnode.client.client import Client
 from kvnode.proto import rpc_pb2 as rpcpb
 from kvnode.server.consensus.snapshot_transfer import SILENCE_SECONDS
+from tests.cluster.joining import STEP, joining, learner, next_chunk, throttled_cluster
 from tests.cluster.nemesis import LONG_SECONDS, Trial, trial
+from tests.cluster.stale_reads import Reader
 from tests.support.authority import Authority
 from tests.support.catch_up import received
 from tests.support.cluster import Cluster
-from tests.support.joining import STEP, joining, learner, next_chunk, throttled_cluster
 from tests.support.linear import wait_until
 from tests.support.netns import Net, shared_net
 from tests.support.node import Node
-from tests.support.stale_reads import Reader
 
 FLAGS = ("--flush-interval", "200ms")
 ROUNDS = 15

@@ -9,18 +9,18 @@ from pathlib import Path
 
 import pytest
 
+from tests.cluster.joining import (
+    joining,
+    learner,
+    next_chunk,
+    throttled_cluster,
+)
 from tests.support.catch_up import (
     durable,
     generation,
     received,
     resume_offset,
     wait_until,
-)
-from tests.support.joining import (
-    joining,
-    learner,
-    next_chunk,
-    throttled_cluster,
 )
 from tests.support.membership import voter
 

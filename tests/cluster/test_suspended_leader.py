@@ -13,9 +13,9 @@ from pathlib import Path
 import pytest
 
 from tests.cluster.nemesis import Trial, trial
+from tests.cluster.stale_reads import Reader
 from tests.support.cluster import Cluster
 from tests.support.linear import wait_until
-from tests.support.stale_reads import Reader
 
 FLAGS = ("--flush-interval", "200ms")
 PAUSES = (0.3, 0.7, 0.85, 1.0, 1.3)   # around the first elections

@@ -17,8 +17,11 @@ import pytest
 from kvnode import Client, __version__, put, version
 from kvnode.base.versions import FORMAT
 from kvnode.storage.layout import folder_of
+from tests.cluster import next_build
 from tests.cluster.nemesis import Trial, trial
-from tests.support import cluster, live_database, next_build
+from tests.cluster.next_build import NEXT_VERSION, look
+from tests.cluster.upgrades import TOO_NEW, ask, finish, kvnode, refused_untouched, status
+from tests.support import cluster, live_database
 from tests.support.catch_up import (
     KEPT_BYTES,
     first_index,
@@ -28,10 +31,8 @@ from tests.support.catch_up import (
 )
 from tests.support.cluster import Cluster
 from tests.support.commands import ok
-from tests.support.next_build import NEXT_VERSION, look
 from tests.support.node import CLI, Node
 from tests.support.paths import ROOT
-from tests.support.upgrades import TOO_NEW, ask, finish, kvnode, refused_untouched, status
 from tests.support.wal_entries import wal_entries
 
 OLD = {"PYTHONPATH": str(ROOT), "PYTHONSAFEPATH": ""}

@@ -20,15 +20,7 @@ from kvnode.base import versions
 from kvnode.base.codes import Code, Kind
 from kvnode.base.limits import MIB
 from kvnode.base.versions import FORMAT
-from tests.oracle.requests import Publish, Put, Range, Txn
-from tests.support.binding import Binding
-from tests.support.catch_up import wait_until
-from tests.support.cluster import Cluster, serving
-from tests.support.commands import ok
-from tests.support.etcd import Etcd, find, why_missing
-from tests.support.node import Node
-from tests.support.paths import ROOT
-from tests.support.upgrades import (
+from tests.cluster.upgrades import (
     TOO_NEW,
     ask,
     files,
@@ -38,6 +30,14 @@ from tests.support.upgrades import (
     refused_untouched,
     status,
 )
+from tests.oracle.requests import Publish, Put, Range, Txn
+from tests.support.binding import Binding
+from tests.support.catch_up import wait_until
+from tests.support.cluster import Cluster, serving
+from tests.support.commands import ok
+from tests.support.etcd import Etcd, find, why_missing
+from tests.support.node import Node
+from tests.support.paths import ROOT
 
 READS = "KVNODE_TEST_FORMAT"   # tests/support/patched_node
 OLD, NEW = FORMAT, FORMAT + 1

@@ -32,9 +32,9 @@ from kvnode.net.peer_frames import PeerFrame
 from kvnode.net.peer_header import HEADER_BYTES, decode_header
 from kvnode.raft.codec import decode_message
 from tests.faults.zmtp import COMMAND, GREETING, LONG, MORE
-from tests.raft.names import MESSAGE_NAMES
 from tests.support.cluster import Cluster
 from tests.support.process import free_ports
+from tests.unit.raft.names import MESSAGE_NAMES
 
 SHARE = 0.2                # probability per message of each of the three faults
 LATE_SECONDS = 2.0         # maximum delay of a late duplicate

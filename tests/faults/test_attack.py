@@ -15,8 +15,8 @@ from kvnode.client.client import Client
 from kvnode.client.messages import put_request, range_request
 from kvnode.net import native
 from kvnode.net.native import Opcode
+from tests.faults.bystander import MIB, Target
 from tests.faults.zmtp import MORE, Raw, frame
-from tests.support.bystander import MIB, Target
 from tests.support.node import Node
 
 

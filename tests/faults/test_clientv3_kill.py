@@ -16,7 +16,7 @@ from pathlib import Path
 import pytest
 
 from tests.ecosystem import programs
-from tests.support.kills import wait_restarted
+from tests.faults.kills import wait_restarted
 from tests.support.node import Node
 from tests.support.process import descendants
 

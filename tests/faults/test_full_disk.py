@@ -29,9 +29,9 @@ from kvnode.storage.reserve_file import START_BYTES, ReserveFile
 from kvnode.storage.store import flushed_index, open_for_write
 from tests.faults.cut_disk import CutDisk, available
 from tests.faults.disk_faults import fill, small_disk, why_not
+from tests.faults.kills import wait_restarted
 from tests.support.corruption import page
 from tests.support.full_disk import health, put_until_full
-from tests.support.kills import wait_restarted
 from tests.support.linear import wait_until
 from tests.support.node import Node
 from tests.support.node_storage import first_in_log, metric, put_within

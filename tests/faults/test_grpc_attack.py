@@ -1,6 +1,6 @@
 """Attacks on the client port: floods, silent connections and clients that stop reading.
 
-tests/core/http2/test_connection.py covers individual HTTP/2 frames. Here a running node must
+tests/unit/core/http2/test_connection.py covers individual HTTP/2 frames. Here a running node must
 survive the attack, keep its memory bounded and continue to serve another client.
 """
 
@@ -22,7 +22,7 @@ import pytest
 
 from kvnode import Client
 from kvnode.proto import rpc_pb2 as pb
-from tests.support.bystander import MIB, ROUNDS, Target
+from tests.faults.bystander import MIB, ROUNDS, Target
 from tests.support.node import Node
 
 PREFACE = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"

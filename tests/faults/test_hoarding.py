@@ -24,19 +24,8 @@ from kvnode.base.codes import Code, Kind
 from kvnode.client.client import Client
 from kvnode.client.messages import range_request
 from kvnode.proto import rpc_pb2 as pb
-from tests.support.binding import (
-    MESSAGE,
-    PIECE,
-    PING,
-    PONG,
-    REQUEST,
-    REQUESTS,
-    TAKEN,
-    Binding,
-    watch,
-)
-from tests.support.bystander import MIB, GrpcBystander
-from tests.support.hoarder import (
+from tests.faults.bystander import MIB, GrpcBystander
+from tests.faults.hoarder import (
     GRPC,
     HTTP1,
     LARGE,
@@ -49,6 +38,17 @@ from tests.support.hoarder import (
     h2_frame,
     head,
     watch_create,
+)
+from tests.support.binding import (
+    MESSAGE,
+    PIECE,
+    PING,
+    PONG,
+    REQUEST,
+    REQUESTS,
+    TAKEN,
+    Binding,
+    watch,
 )
 from tests.support.node import Node
 from tests.support.outcomes import start_all

@@ -20,12 +20,13 @@ import pytest
 from kvnode.base.codes import Code, Kind
 from kvnode.base.limits import CLIENTS_BYTES_DEFAULT, MIB
 from kvnode.proto import rpc_pb2 as pb
+from tests.faults import crowd
+from tests.faults.crowd import ETCD_PORT, NATIVE_PORT
 from tests.faults.zmtp import COMMAND, GREETING, MORE, Raw, frame
 from tests.oracle.requests import Put, Range, Txn
-from tests.support import crowd, users
+from tests.support import users
 from tests.support.authority import Authority
 from tests.support.binding import Binding
-from tests.support.crowd import ETCD_PORT, NATIVE_PORT
 from tests.support.etcd import find, why_missing
 from tests.support.node import Node
 

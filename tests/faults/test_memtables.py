@@ -19,7 +19,7 @@ from kvnode.base.limits import MIB
 from kvnode.client.client import Client
 from kvnode.storage.store import flushed_index
 from tests.faults.history import Writers
-from tests.support.kills import wait_restarted
+from tests.faults.kills import wait_restarted
 from tests.support.linear import wait_until
 from tests.support.live_database import SHARED, applied, wait_flushed
 from tests.support.node import Node

@@ -13,8 +13,9 @@ from kvnode.base.codes import Kind
 from kvnode.net import native
 from kvnode.proto import kvnodepb_pb2 as kvnodepb
 from kvnode.proto import rpc_pb2 as pb
+from tests.faults import hoarder
 from tests.faults.zmtp import Raw
-from tests.support import hoarder, users
+from tests.support import users
 from tests.support.node import Node
 
 FIRST_ID = 0x6B8B4567

@@ -1,7 +1,7 @@
 """Every RPC returns the same status as etcd for a bad body, and the node keeps running.
 
 Garbage, truncated, oversized and deeply nested bodies are sent over gRPC to kvnode, and to real
-etcd if it has the RPC. tests/core/http2/test_connection covers errors at the HTTP/2 level.
+etcd if it has the RPC. tests/unit/core/http2/test_connection covers errors at the HTTP/2 level.
 """
 
 from __future__ import annotations

@@ -20,10 +20,10 @@ import pytest
 from tests.support.paths import ROOT
 
 TESTS = [
-    *sorted(str(path.relative_to(ROOT)) for path in ROOT.glob("tests/core/**/test_*.py")),
-    "tests/etcd_files/test_files.py", "tests/net/test_process_sockets.py",
-    "tests/server/gateway/test_gateway.py", "tests/state/test_lessor.py",
-    "tests/storage/log/test_disk.py", "tests/storage/test_flusher.py",
+    *sorted(str(path.relative_to(ROOT)) for path in ROOT.glob("tests/unit/core/**/test_*.py")),
+    "tests/unit/etcd_files/test_files.py", "tests/unit/net/test_process_sockets.py",
+    "tests/unit/server/gateway/test_gateway.py", "tests/unit/state/test_lessor.py",
+    "tests/unit/storage/log/test_disk.py", "tests/unit/storage/test_flusher.py",
 ]
 TEST_PARTS = EXTENSION_PARTS = 4
 # The copy keeps the plain extensions and the generated C, but not the compiler's own results.

@@ -9,10 +9,10 @@ import pytest
 from kvnode.base.codes import Kind
 from kvnode.client.client import Client
 from kvnode.client.messages import put_batch
+from tests.faults.slow_watcher import Stalled, load
 from tests.support.etcd import find, why_missing
 from tests.support.node import Node
 from tests.support.outcomes import call_all
-from tests.support.slow_watcher import Stalled, load
 
 
 def check(folder: Path, puts: int, watchers: int) -> None:

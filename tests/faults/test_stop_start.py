@@ -10,7 +10,7 @@ from pathlib import Path
 from kvnode.client.client import Client
 from kvnode.storage.store import flushed_index
 from tests.faults.history import Writers
-from tests.support.kills import kill_node
+from tests.faults.kills import kill_node
 from tests.support.live_database import SHARED, applied
 from tests.support.node import Node
 from tests.support.wal_entries import wal_entries

@@ -16,7 +16,7 @@ from pathlib import Path
 import grpc
 import pytest
 
-from tests.support.kills import FLAGS, kill_node, wait_restarted
+from tests.faults.kills import FLAGS, kill_node, wait_restarted
 from tests.support.node import Node
 from tests.support.watch_stream import Kv, WatchStream, dial
 

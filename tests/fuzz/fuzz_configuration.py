@@ -1,6 +1,6 @@
 """Fuzzes Raft configurations and their changes: the input must round-trip or raise DecodeError.
 
-The first byte selects the decoder. Run by tests/raft with seeded mutations, or under atheris:
+The first byte selects the decoder. Run by tests/unit/raft with seeded mutations, or under atheris:
 `python -m tests.fuzz.fuzz_configuration CORPUS`.
 """
 

@@ -1,6 +1,6 @@
 """Fuzzes Raft messages: the input must round-trip or raise DecodeError.
 
-Run by tests/raft with seeded mutations, or under atheris:
+Run by tests/unit/raft with seeded mutations, or under atheris:
 `python -m tests.fuzz.fuzz_raft_message CORPUS`.
 """
 

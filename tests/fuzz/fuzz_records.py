@@ -1,7 +1,7 @@
 """Fuzzes stored records and index entries. Reading them may raise only CorruptionError.
 
 `fuzz(data)` is the target; run with atheris where it is installed, and by
-tests/core/mvcc/test_records over seeded mutations of real records.
+tests/unit/core/mvcc/test_records over seeded mutations of real records.
 """
 
 from __future__ import annotations

@@ -18,11 +18,11 @@ import h2.errors
 import pytest
 
 from kvnode.proto import rpc_pb2 as pb
+from tests.node.http_comparison import HEADERS, body_of, plain, wait_for_version
 from tests.support import etcd
 from tests.support.authority import client_context
 from tests.support.etcd import Etcd
 from tests.support.h2_client import Answer, Client, message
-from tests.support.http_comparison import HEADERS, body_of, plain, wait_for_version
 from tests.support.node import Node
 from tests.support.process import free_ports
 

@@ -21,10 +21,10 @@ import grpc
 import pytest
 
 from kvnode.proto import rpc_pb2 as pb
+from tests.node.http_comparison import HEADERS, Answer, body_of, plain, wait_for_version
 from tests.support import etcd
 from tests.support.etcd import Etcd
 from tests.support.h2_client import Client
-from tests.support.http_comparison import HEADERS, Answer, body_of, plain, wait_for_version
 from tests.support.node import Node
 from tests.support.process import free_ports
 

@@ -1,6 +1,6 @@
 """Tests the guarantees that docs/protocol.md gives to authors of native clients.
 
-The 60-second idle timeout is tested in tests/server/gateway/test_gateway.py.
+The 60-second idle timeout is tested in tests/unit/server/gateway/test_gateway.py.
 """
 
 from __future__ import annotations

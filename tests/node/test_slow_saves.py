@@ -20,6 +20,7 @@ from kvnode.etcd_files.saving import save
 from kvnode.proto import rpc_pb2 as rpcpb
 from kvnode.server.gateway.snapshot_exports import EXPORTS_MAX
 from tests.faults.disk_faults import fill, small_disk, why_not
+from tests.node.readers import pinning
 from tests.support import h2_client
 from tests.support.catch_up import fill as fill_log
 from tests.support.catch_up import generation, short_log_cluster
@@ -27,7 +28,6 @@ from tests.support.cluster import serving
 from tests.support.linear import wait_until
 from tests.support.node import Node
 from tests.support.process import memory
-from tests.support.readers import pinning
 
 MIB = 1 << 20
 SECONDS = 120

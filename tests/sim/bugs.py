@@ -1,7 +1,7 @@
 """Deliberate bugs that the simulator must catch. Each one changes the code of the product.
 
 Some bugs need an order of events that random faults rarely produce. `traps` arranges those orders,
-and the scenarios in tests/raft do the same for Raft alone. `OPTIONS` aims the faults at a bug.
+and the scenarios in tests/unit/raft do the same for Raft alone. `OPTIONS` aims the faults at a bug.
 
 `python -m tests.sim.bugs` prints each bug, the number of seeds it took, and the check that failed.
 docs/design/simulator.md has the results.
@@ -54,11 +54,11 @@ from kvnode.storage.flushed import APPLIED
 from kvnode.storage.flusher import Flusher
 from kvnode.storage.log.log import Log
 from kvnode.storage.table_registry import TableRegistry
-from tests.raft import seeded_bugs as raft_bugs
 from tests.sim import databases, faults, readers
 from tests.sim.simulation import Simulation
 from tests.sim.world import SECOND
 from tests.support.repeating import forget_sessions
+from tests.unit.raft import seeded_bugs as raft_bugs
 
 Patch = pytest.MonkeyPatch
 SEEDS_MAX = 300

@@ -19,7 +19,7 @@ Invariants:
     and sets `full`. It can then be repeated with `bypass`.
 
 `entries` is exact. `used_bytes` is exact for the base, plus an estimate for unflushed changes.
-tests/core/storage/test_memtable.py checks each invariant.
+tests/unit/core/storage/test_memtable.py checks each invariant.
 """
 
 import os

@@ -22,7 +22,7 @@ Invariants:
  T4 Only the process that created a table maps it writable.
  T5 The bytes in use never exceed `limit_bytes`.
 
-tests/core/storage/test_memtable.py checks each of them.
+tests/unit/core/storage/test_memtable.py checks each of them.
 """
 
 import os

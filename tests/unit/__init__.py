@@ -1,0 +1,1 @@
+"""Tests by package. The folders match those of kvnode/, and then bench/ and tools/."""

@@ -1,0 +1,176 @@
+"""`client.register` and `kvnode register`. tests/ecosystem has the programs that read the entry."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import re
+import threading
+from functools import partial
+from http.server import HTTPServer, SimpleHTTPRequestHandler
+from pathlib import Path
+from unittest.mock import AsyncMock
+
+import pytest
+
+from kvnode import Client
+from kvnode.client.health import HealthCheck
+from kvnode.client.lease import AsyncLease
+from tests.support.commands import in_background
+from tests.support.linear import wait_until
+from tests.support.process import free_ports
+from tests.support.slow_link import SlowLink
+from tests.support.styles import Target
+from tests.unit.pipeline.store import StoreUnderTest
+
+ADDRESS = "10.0.0.1:80"
+KEY = f"web/{ADDRESS}"
+
+
+def lease_of(store: StoreUnderTest) -> int:
+    found = store.client.get(KEY)
+    return found.lease if found else 0
+
+
+def test_the_entry_exists_while_the_check_passes(store: StoreUnderTest) -> None:
+    healthy = threading.Event()
+    with store.client.register(
+        "web", "[fd00::1]:80", check=healthy.is_set, interval=0.02, ttl=600, dns="web.example"
+    ) as entry:
+        assert not entry.registered and not store.raw()
+        healthy.set()
+        wait_until("it is registered", lambda: entry.registered)
+        assert list(store.contents()) == ["/skydns/example/web/fd00--1--80", "web/[fd00::1]:80"]
+        assert json.loads(store.contents()[entry.key]) == {
+            "Op": 0, "Addr": "[fd00::1]:80", "host": "fd00::1", "port": 80, "ttl": 600}
+        healthy.clear()
+        wait_until("it is removed", lambda: not store.raw())
+        healthy.set()
+        wait_until("it is back", store.raw)
+    assert not entry.registered and not store.raw()
+
+
+def test_the_entry_returns_but_a_lock_does_not(store: StoreUnderTest) -> None:
+    lock = store.client.lock("job", ttl=600)
+    lock.acquire()
+    with store.client.register("web", ADDRESS, interval=0.02, ttl=600):
+        store.client.revoke(store.client.get(lock.key).lease)
+        for remove in (store.client.revoke, lambda _: store.client.delete(KEY)):
+            remove(lease_of(store))
+            wait_until("it is back", lambda: lease_of(store))
+        assert list(store.contents()) == [KEY]
+    lock.close()
+
+
+def test_a_key_without_a_lease_is_no_successor(store: StoreUnderTest) -> None:
+    with store.client.register("web", ADDRESS, interval=0.02, ttl=600):
+        store.client.put(KEY, store.contents()[KEY])    # as an import of an export does
+        wait_until("it has a lease again", lambda: lease_of(store))
+    assert not store.raw()
+
+
+def test_its_own_earlier_lease_is_no_successor(
+    store: StoreUnderTest, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    healthy = [True]
+    with store.client.register(
+        "web", ADDRESS, check=lambda: healthy[0], interval=0.02, ttl=600
+    ) as entry:
+        first = lease_of(store)
+        monkeypatch.setattr(AsyncLease, "_revoke", AsyncMock())     # as in an outage
+        healthy[0] = False
+        wait_until("the check has failed", lambda: not entry.registered)
+        healthy[0] = True
+        wait_until("it is back", lambda: entry.registered)
+        assert lease_of(store) not in (0, first)
+
+
+def test_an_old_instance_leaves_its_successor_alone(store: StoreUnderTest) -> None:
+    def check() -> bool:
+        checks.append(healthy)
+        return healthy
+
+    checks, healthy = [], True
+    register = partial(store.client.register, "web", ADDRESS, ttl=600, dns="web.example")
+    with register(check=check, interval=0.02) as old, register(interval=600):
+        before = store.client.range("", prefix=True).kvs
+        wait_until("the old one notices", lambda: not old.registered)
+        for healthy in (False, True):       # noqa: B007
+            checks.clear()
+            wait_until("the old one has acted on its check", lambda: len(checks) > 2)
+        old.close()
+        assert store.client.range("", prefix=True).kvs == before != []
+
+
+@pytest.mark.parametrize("words", [
+    "web 10.0.0.1", "web ::1:80", "web 0.0.0.0:80", "web [::]:80", "web a:65536", "web a/b:1",
+    "/ a:1", "web a:1 --dns a/b", "web a:1 --check ''", "web a:1 --interval 0s"])
+def test_bad_arguments(store: StoreUnderTest, words: str) -> None:
+    store.refused(f"register {words}", 128)
+
+
+def test_the_kinds_of_checks(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    def failure(check: object, seconds: float = 60) -> str:
+        return asyncio.run(HealthCheck(check, seconds).failure())
+
+    monkeypatch.setenv("http_proxy", "http://127.0.0.1:1")
+    handler = partial(SimpleHTTPRequestHandler, directory=str(tmp_path))
+    with HTTPServer(("127.0.0.1", 0), handler) as site:
+        url = f"http://127.0.0.1:{site.server_port}/"
+        for path, expected in (("", ""), ("missing", "the check failed: HTTP Error 404")):
+            threading.Thread(target=site.handle_request).start()
+            assert failure(url + path).partition(": File")[0] == expected
+        assert re.search("did not end|timed out", failure(url, 0.02))
+    assert "refused" in failure(url)
+    assert failure("true") == failure(partial(asyncio.sleep, 0, True)) == ""
+    assert failure("echo ill; false") == "the check exited with status 1: ill"
+    assert "did not end" in failure("sleep 600", 0.02)
+    assert failure(lambda: asyncio.sleep(0, False)) == "the check returned False"
+    assert failure(lambda: 1 / 0) == "the check failed: division by zero"
+
+
+def test_a_hanging_function_fails_and_is_not_called_again() -> None:
+    async def run() -> None:
+        check = HealthCheck(lambda: calls.append(1) or release.wait(), 0.01)
+        for _ in range(3):
+            assert "did not end" in await check.failure()
+
+    calls, release = [], threading.Event()
+    asyncio.run(run())
+    release.set()
+    assert len(calls) <= 1
+
+
+@pytest.mark.slow(seconds=20)
+def test_the_entry_returns_after_an_outage(store: StoreUnderTest, target: Target) -> None:
+    (port,) = free_ports(1)
+    with (Client(f"{target.scheme}://127.0.0.1:{port}", timeout=2) as client,
+          client.register("web", ADDRESS, ttl=2, interval=0.1) as entry):
+        assert not entry.registered
+        for _ in range(2):
+            with SlowLink(target.port, port=port):
+                wait_until("it is registered", lambda: entry.registered and lease_of(store))
+            wait_until("the lease has expired", lambda: not lease_of(store))
+            wait_until("it knows", lambda: not entry.registered)
+
+
+@pytest.mark.slow(seconds=10)
+def test_closing_does_not_wait_out_a_long_outage(store: StoreUnderTest, target: Target) -> None:
+    (port,) = free_ports(1)
+    with Client(f"{target.scheme}://127.0.0.1:{port}", timeout=3600) as client:
+        with SlowLink(target.port, port=port):
+            entry = client.register("web", ADDRESS, ttl=2, interval=3600)
+        wait_until("it knows", lambda: not entry.registered)
+        entry.close()
+
+
+@pytest.mark.slow(seconds=10)
+def test_sigterm_removes_the_entry_during_a_check(store: StoreUnderTest) -> None:
+    check = "if test -e hang; then touch hanging; sleep 600; fi"
+    with in_background(store.url, f"register web {ADDRESS} --ttl 600 --interval 50ms "
+                                  f"--timeout 10m --check '{check}'") as command:
+        command.wait_line("is registered")
+        Path("hang").touch()
+        wait_until("the check hangs", Path("hanging").exists)
+        assert lease_of(store)
+    assert not lease_of(store)

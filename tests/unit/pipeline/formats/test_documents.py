@@ -1,0 +1,116 @@
+"""YAML, JSON, TOML, .env, .properties, and the exports of Consul and etcdctl."""
+
+from __future__ import annotations
+
+import random
+
+import pytest
+
+from tests.unit.pipeline.reading import pairs, read_text
+
+VALID = [
+    ("a.yml", "pin: 0123\nlog: off\nv: 1.10\nt: 12:30\non: x\nn: null\nd: 2001-01-01\ne: =",
+     {"pin": "0123", "log": "off", "v": "1.10", "t": "12:30", "on": "x", "n": "null",
+      "d": "2001-01-01", "e": "="}),
+    ("a.yml", "db: {hosts: [a, b]}", {"db/hosts": '["a","b"]'}),
+    ("a.yml", "l: [1.10, '1', 0123, true, off, !!str 5, {b: ä, a: }, []]",
+     {"l": '[1.10,"1","0123",true,"off","5",{"b":"ä","a":null},[]]'}),
+    ("a.yml", "a:\nb: {}\nc: []", {"a": "", "b": "{}", "c": "[]"}),
+    ("a.yml", "a: &a {x: 1, y: 1}\nb: {x: 2, <<: [*a, {y: 3, z: 3}]}",
+     {"a/x": "1", "a/y": "1", "b/x": "2", "b/y": "1", "b/z": "3"}),
+    ("a.yml", "---\na: |\n  x\nb: !!binary aGk=\n---\n", {"a": "x\n", "b": "hi"}),
+    ("a.yml", "apiVersion: 1\nx: {kind: metadata}", {"apiVersion": "1", "x/kind": "metadata"}),
+    ("a.yml", "# nothing yet", {}),
+    ("a.yml", "l: [False, ~, TRUE, Null, '~', +1, .5, 1., 1e3, 0x1F, 0o17, .inf, !!int '7']\nb: ~",
+     {"l": '[false,null,true,null,"~",1,0.5,1.0,1e3,31,15,".inf",7]', "b": "~"}),
+    ("a.yml", "a: &x 1\nb: *x\nc: &x [&x 2]\nd: *x", {"a": "1", "b": "1", "c": "[2]", "d": "2"}),
+    ("a.json", '{"a":8080,"b":1.10,"c":true,"d":null,"e":{"f":[1e3,"\\":",{}]}}',
+     {"a": "8080", "b": "1.10", "c": "true", "d": "null", "e/f": '[1e3,"\\":",{}]'}),
+    ("a.json", '{"header":{"colour":"red"}}', {"header/colour": "red"}),
+    ("a.toml", 'v = 1.10\n[db]\non = true\nn = 0x10\nt = 1979-05-27T07:32:00Z\n[[s]]\nx = +1.0',
+     {"v": "1.10", "db/on": "true", "db/n": "16", "db/t": "1979-05-27T07:32:00Z",
+      "s": '[{"x":1.0}]'}),
+    (".env", "# c\nB=1\r\nP='a${B}#c'\nexport Q=\"${B}\n2\" # c\nE=",
+     {"B": "1", "P": "a${B}#c", "Q": "${B}\n2", "E": ""}),
+    ("a.properties", "a=\\u00e4\r\n! c\nb.c : ä\\\n  x\nd", {"a": "ä", "b.c": "äx", "d": ""}),
+    ("a.properties", b"a=\xe4", {"a": "ä"}),
+    ("a.json", '[{"key":"d/","flags":0,"value":"MQ=="},{"key":"e","flags":0,"value":null}]',
+     {"d/": "1", "e": ""}),
+    ("a.json", '{"kvs":[{"key":"YQ=="}]}', {"a": ""}),
+    ("a.json", '{"header":{"cluster_id":1,"revision":5}}', {}),
+    ("a.jsonl", '{"key":"a","value":"1"}', {"a": "1"}),
+]
+ALIAS_BOMB = "a0: &a0 x\n" + "".join(
+    f"a{n + 1}: &a{n + 1} [{f'*a{n},' * 10}]\n" for n in range(12))
+
+
+@pytest.mark.parametrize("bom", [b"", b"\xef\xbb\xbf"])
+@pytest.mark.parametrize(("name", "text", "expected"), VALID)
+def test_values_are_stored_as_written(
+    name: str, text: str | bytes, expected: dict[str, str], bom: bytes
+) -> None:
+    contents = read_text(bom + (text.encode() if isinstance(text, str) else text), name)
+    assert contents.problems == contents.warnings == []
+    assert {key.decode(): value.decode() for key, value in pairs(contents).items()} == expected
+
+
+@pytest.mark.parametrize(("name", "text", "lines", "reason"), [
+    ("a.json", '{"a/b":1,"a":{"b":2}}', [1], "a/b is given twice, at a.json:1:2 and a.json:1:15"),
+    ("a.json", '{"l":[{"x":1}],\n"a":"secret",\n"a":2}', [3], "a.json:2:1 and a.json:3:1"),
+    ("a.json", '{"l":[{"x":1,\n"x":2}]}', [2], "x is given twice, at a.json:1:8 and a.json:2:1"),
+    ("a.json", '{"a":1,\n"b":secret}', [2], "not JSON"),
+    ("a.json", '{"a":"secret\\ud800"}', [1], "not a valid character"),
+    ("a.json", b'{\n"a":"\xff"}', [2], "not UTF-8"),
+    ("a.json", "", [1], "not JSON"),
+    ("a.json", "[" * 100_000, [1], "nested too deeply"),
+    ("a.yml", "a: " + "[" * 100_000, [1], "nest"),
+    ("a.yml", "a: &a [*a]", [1], "contains itself"),
+    ("a.yml", ALIAS_BOMB, [7], "aliases make the document too large"),
+    ("a.yml", "p: 1\n---\np: 2", [3], "follows the one in line 1"),
+    ("a.yml", "a: 1\na: secret", [2], "a.yml:1:1 and a.yml:2:1"),
+    ("a.yml", "a: {x: 1}\nb: 1\na: {y: secret}", [3], "a is given twice, at a.yml:1:1 and a.yml:3"),
+    ("a.json", '{"a": {"x": 1},\n"a": {"y": 1}}', [2], "a is given twice"),
+    ("a.yml", "a: 1\nb: secret: c", [2], "not YAML"),
+    ("a.yml", "a: 1\nb: *secret", [2], "undefined alias"),
+    ("a.yml", "a: 1\nb: !secret", [2], "unknown tag"),
+    ("a.yml", "a: 1\nb: {{secret}}", [2], "in quotes"),
+    ("a.yml", b"a: 1\nb: \xff", [2], "not YAML"),
+    ("a.yml", "a: 1".encode("utf-16"), [1], "not UTF-8"),
+    ("a.yml", "secret", [1], "expected a map"),
+    ("a.toml", "a = 1\nb = secret", [2], "not TOML"),
+    ("a.toml", 'b = 0\n"a/b" = 1\n[a]\nb = 2', [4], "a.toml:2 and a.toml:4"),
+    ("a.env", "A=1\n\nsecret\nB='secret\n", [3, 4], "expected NAME=VALUE"),
+    ("a.properties", "a=\\\n1\nb=\\usecret\n\nc=C:\\users", [3, 5], "invalid \\u escape"),
+    ("a.json", '[{"key":"a","flags":0,"value":"secret!"},\n{"key":"b"}]', [1, 2], "base64"),
+    ("a.json", '{"kvs":[{"key":"YQ=="}],"more":true,"count":2}', [1], "without --limit"),
+], ids=lambda item: repr(item)[:30])
+def test_errors_name_the_line_and_show_no_value(
+    name: str, text: str | bytes, lines: list[int], reason: str
+) -> None:
+    problems = read_text(text, name).problems
+    assert [(one.source, one.line) for one in problems] == [(name, line) for line in lines]
+    assert reason in problems[0].reason and "secret" not in repr(problems)
+
+
+def test_profiles_can_be_stored_whole() -> None:
+    text = b"p: 1\n---\np: 2"
+    assert pairs(read_text(text, "a.yml", format="files")) == {b"a.yml": text}
+
+
+def test_consul_flags_cause_a_warning() -> None:
+    [warning] = read_text('[\n{"key":"a","flags":7,"value":""}]', "a.json").warnings
+    assert warning.startswith("a.json:2: the flags of a are dropped")
+
+
+def test_leased_keys_of_etcdctl_are_left_out() -> None:
+    contents = read_text('{"kvs":[{"key":"YQ==","lease":7},{"key":"Yg=="}],"count":2}', "a.json")
+    assert pairs(contents) == {b"b": b""} and contents.leased == 1
+
+
+def test_damaged_files_are_read_or_reported() -> None:
+    rng = random.Random(1)
+    for name, text, _ in VALID * 40:
+        data = bytearray(text.encode() if isinstance(text, str) else text)
+        for _ in range(2):
+            data[rng.randrange(len(data))] = rng.choice(b"\0\xff\r\n\\\"'[]{}:,=&*!<%?-u0 ")
+        assert all(problem.line for problem in read_text(bytes(data), name).problems)

@@ -1,0 +1,103 @@
+"""Loses a write's request or response on the wire, and may then make the member unreachable."""
+
+from __future__ import annotations
+
+import threading
+from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager, suppress
+from dataclasses import dataclass
+from functools import partial
+from itertools import count
+from typing import Any
+from unittest.mock import patch
+
+from kvnode import Client, RequestError, UnavailableError, UncertainError
+from tests.support.relay import Relay
+from tests.unit.pipeline.store import StoreUnderTest
+
+WAIT_SECONDS = 60
+
+
+@dataclass(frozen=True)
+class Loss:
+    """What happens to one write.
+
+    what: "request" or "response" is lost. A "late" request arrives after the command has ended.
+        With "nothing", the write is answered.
+    member: whether the member is unreachable afterwards.
+    meanwhile: what someone else does before the writer notices the loss.
+    number: which write is hit, counting from 1.
+    """
+
+    what: str
+    member: bool = False
+    meanwhile: Callable[[Client], object] = lambda _: None
+    number: int = 1
+
+
+class _DroppingRelay(Relay):
+    """Holds back one direction until `released` is set, and then drops it with its connection."""
+
+    def __init__(self, port: int) -> None:
+        self.drops = ""     # "request" or "response"
+        self.dropped, self.released = threading.Event(), threading.Event()
+        super().__init__(port)
+
+    def _lets_through(self, data: bytes, from_client: bool) -> bool:
+        if self.released.is_set() or self.drops != ("request" if from_client else "response"):
+            return True
+        self.dropped.set()
+        self.released.wait(WAIT_SECONDS)
+        return False
+
+
+@contextmanager
+def losing(store: StoreUnderTest, loss: Loss, method: str = "") -> Iterator[str]:
+    """Yields a URL of the store. Calls of the client's `method` count as writes."""
+    method = method or ("txn" if store.is_etcd else "publish")
+    send, numbers, one_at_a_time = getattr(Client, method), count(1), threading.Lock()
+    late: list[Callable[[], object]] = []
+
+    def go_on(client: Client) -> None:
+        loss.meanwhile(store.client)
+        if loss.member:
+            relay.refuses = True
+            client.timeout = 0.05
+        relay.released.set()
+        relay.cut()
+
+    def write(client: Client, *args: Any, **options: Any) -> Any:
+        with one_at_a_time:
+            if next(numbers) != loss.number:
+                return send(client, *args, **options)
+            if loss.what == "late":
+                late.append(partial(send, store.client, *args, **options))
+                go_on(client)
+                raise UncertainError("no response in time")
+            if loss.what == "nothing":
+                response = send(client, *args, **options)
+                go_on(client)
+                with suppress(UnavailableError):    # or the next write could get lost in the cut
+                    client.get("none")
+                return response
+            client.delete("none")       # opens the native session
+            with store.client.watch("", prefix=True) as watch, ThreadPoolExecutor() as pool:
+                watch_from = watch.revision
+                relay.drops = loss.what
+                # Only the native protocol resends, and so has to wait for its timeout.
+                seconds = 0.3 if loss.member and store.url.startswith("tcp") else WAIT_SECONDS
+                sent = pool.submit(send, client, *args, **options, timeout=seconds)
+                while not sent.done() and watch.revision == watch_from and not (
+                        loss.what == "request" and relay.dropped.is_set()):
+                    with suppress(TimeoutError):
+                        watch.take(0.005)
+                go_on(client)
+                return sent.result()
+
+    scheme, _, port = store.url.split(":")
+    with _DroppingRelay(int(port)) as relay, patch.object(Client, method, write):
+        yield f"{scheme}://{relay.address}"
+    for arrive in late:
+        with suppress(RequestError):
+            arrive()

@@ -1,0 +1,42 @@
+"""Reads sources without a store, for the tests of formats and folders."""
+
+from __future__ import annotations
+
+from contextlib import chdir
+from pathlib import Path
+from tempfile import TemporaryDirectory
+
+from kvnode.base.limits import REQUEST_BYTES_DEFAULT
+from kvnode.pipeline.collector import Collector, Contents
+from kvnode.pipeline.files import Files, read_files
+from tests.support import paths
+
+DATA = paths.DATA / "pipeline"
+
+
+def write_files(folder: str | Path, files: dict[str, str | bytes]) -> None:
+    for name, text in files.items():
+        path = Path(folder, name)
+        path.parent.mkdir(parents=True, exist_ok=True)
+        path.write_bytes(text.encode() if isinstance(text, str) else text)
+
+
+def read(files: Files, prefix: bytes = b"", override: bool = False) -> Contents:
+    """Returns the valid records, and the problems of the others."""
+    collector = Collector(prefix, override=override, skip_invalid=True,
+                          record_bytes_max=REQUEST_BYTES_DEFAULT)
+    read_files(files, collector)
+    return collector.finish()
+
+
+def read_text(
+    text: str | bytes, name: str, format: str | None = None, prefix: bytes = b"",
+    override: bool = False,
+) -> Contents:
+    with TemporaryDirectory() as folder, chdir(folder):
+        write_files(".", {name: text})
+        return read(Files(name, format=format), prefix, override)
+
+
+def pairs(contents: Contents) -> dict[bytes, bytes]:
+    return {record.key: record.value for record in contents.records}

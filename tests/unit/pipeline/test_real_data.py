@@ -1,0 +1,101 @@
+"""Real manifests and Debian's package index go through all the pipeline commands."""
+
+from __future__ import annotations
+
+import json
+import os
+import shutil
+import subprocess
+import sys
+from collections.abc import Callable, Iterator
+from itertools import islice
+from pathlib import Path
+
+import pytest
+
+from kvnode.pipeline.formats.go_yaml import documents
+from tests.support.node import ROOT
+from tests.unit.pipeline.store import StoreUnderTest
+
+APT_INDEX = [sys.executable, str(ROOT / "examples" / "apt_index.py")]
+# Real manifests, found through the environment variable or in a folder next to the repository.
+KUBE_PROMETHEUS = Path(
+    os.environ.get("KVNODE_KUBE_PROMETHEUS")
+    or next(ROOT.parent.glob("*/data/kube-prometheus"), "kube-prometheus")
+).absolute()
+
+
+def run_all_commands(
+    store: StoreUnderTest, source: str, prefix: str, edit: Callable[[], object]
+) -> dict[str, str]:
+    """`edit` changes one record and removes another. Returns what the first import stored."""
+    target = f"--prefix {prefix} --prune"
+    store.run(f"import {source} {target} --no-atomic")
+    imported, revision = store.contents(), store.revision
+    store.run(f"export --prefix {prefix} -o export.jsonl")
+    edit()
+    assert "0 to add, 1 to change, 1 to delete" in store.run(f"diff {source} {target}", 1)
+    store.run(f"import {source} {target} --if-revision {revision}")
+    assert "1 to add, 1 to change, 0 to delete" in store.run(f"diff export.jsonl {target}", 1)
+    store.run(f"rollback --prefix {prefix} --to {revision}")
+    store.run(f"diff export.jsonl {target}")
+    assert store.contents() == imported and store.revision == revision + 2
+    return imported
+
+
+def objects_in(folder: Path) -> Iterator[dict]:
+    for path in folder.rglob("*.yaml"):
+        for _, value in documents(path.read_bytes(), lambda line, text: pytest.fail(text)):
+            yield from value.get("items", [value])
+
+
+@pytest.mark.slow(seconds=30)
+def test_kube_prometheus(store: StoreUnderTest) -> None:
+    if not KUBE_PROMETHEUS.is_dir():
+        pytest.skip(f"{KUBE_PROMETHEUS} does not exist; set KVNODE_KUBE_PROMETHEUS to its path")
+    folder = Path(shutil.copytree(KUBE_PROMETHEUS, "manifests"))
+    big = {"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "big"},
+           "data": {f"part-{i}": "0123456789abcde\n" * 4096 for i in range(22)}}
+    (folder / "big.json").write_text(json.dumps(big))
+    expected = [big, *objects_in(folder)]
+
+    def edit() -> None:
+        (folder / "big.json").unlink()
+        [service] = folder.rglob("grafana-service.yaml")
+        service.write_text(service.read_text().replace("3000", "3001"))
+
+    stored = run_all_commands(store, "manifests", "/registry/", edit)
+    objects = [json.loads(value) for value in stored.values()]
+    assert len(objects) == len(expected) == 132 and all(one in objects for one in expected)
+    assert "/registry/monitoring.coreos.com/prometheuses/monitoring/k8s" in stored
+    assert "/registry/services/specs/monitoring/grafana" in stored
+
+
+@pytest.fixture(scope="module", params=[2000, pytest.param(None, marks=pytest.mark.slow)])
+def packages(request: pytest.FixtureRequest) -> list[bytes]:
+    """The first lines of the package index, or all of them."""
+    with subprocess.Popen(APT_INDEX, stdout=subprocess.PIPE) as script:
+        lines = list(islice(script.stdout, request.param))
+        assert request.param or script.wait() == 0
+        script.kill()
+    assert len(lines) > 1000
+    return lines
+
+
+@pytest.mark.slow(seconds=10)
+def test_debian_package_index(store: StoreUnderTest, packages: list[bytes]) -> None:
+    path = Path("apt.jsonl")
+    path.write_bytes(b"".join(packages))
+    edited = b"".join(packages[1:]).replace(b"Priority", b"Urgency", 1)
+    stored = run_all_commands(store, path.name, "/debian/", lambda: path.write_bytes(edited))
+    assert stored == {row["key"]: row["value"] for row in map(json.loads, packages)}
+
+
+def test_missing_package_lists_are_an_error(tmp_path: Path) -> None:
+    """If apt-get fails, the script must report it and exit with status 1."""
+    (tmp_path / "apt-get").write_text("#!/bin/sh\nexit 100\n")
+    (tmp_path / "apt-get").chmod(0o755)
+    done = subprocess.run([*APT_INDEX, "--lists", str(tmp_path)], text=True,
+                          capture_output=True, env={"PATH": str(tmp_path)})
+    assert done.returncode == 1 and not done.stdout
+    assert "running apt-get update" in done.stderr and "exited with 100" in done.stderr

@@ -1,0 +1,61 @@
+"""A leader picks the same successor whether it transfers its leadership or gives it up."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+import pytest
+
+from kvnode.base.ids import MemberID
+from kvnode.raft.node import Node
+from kvnode.raft.types import TIMEOUT_NOW
+from tests.unit.raft.cluster import Cluster
+
+LAGGING, AHEAD = MemberID(2), MemberID(3)
+FLAWS: dict[str, Callable[[Node, MemberID], object]] = {
+    "silent": lambda node, member: setattr(node.progress[member], "recent_active", False),
+    "quarantined": lambda node, member: node.quarantined.add(member),
+    "waiting for a snapshot": lambda node, member: node.offer_snapshot(member),
+    "learner": lambda node, member: node.set_configuration(node.configuration._replace(
+        voters=tuple(voter for voter in node.configuration.voters if voter != member),
+        learners=(*node.configuration.learners, member),
+    ), node.configuration_index),
+}
+
+
+@pytest.fixture
+def leader() -> Node:
+    cluster = Cluster(3, 1)
+    cluster.stabilize()
+    node = cluster.members[MemberID(1)].node
+    node.campaign()
+    cluster.stabilize()
+    cluster.cut.add((node.id, LAGGING))
+    node.propose(b"a")
+    cluster.stabilize()
+    return node
+
+
+def asked_to_take_over(leader: Node) -> list[MemberID]:
+    leader.withhold(True)
+    return [message.to for message in leader.messages if message.type == TIMEOUT_NOW]
+
+
+def test_the_longest_log_wins(leader: Node) -> None:
+    assert leader.maybe_successor() == AHEAD
+    assert leader.maybe_successor(but=[AHEAD]) == LAGGING
+    assert asked_to_take_over(leader) == [AHEAD]
+    assert leader.maybe_successor() is None, "a follower has no successor"
+
+
+@pytest.mark.parametrize("flaw", FLAWS)
+def test_a_member_that_cannot_lead_is_passed_over(leader: Node, flaw: str) -> None:
+    FLAWS[flaw](leader, AHEAD)
+    assert leader.maybe_successor() == LAGGING
+    assert asked_to_take_over(leader) == [LAGGING]
+
+
+def test_there_may_be_no_successor(leader: Node) -> None:
+    leader.quarantined = {LAGGING, AHEAD}
+    assert leader.maybe_successor() is None
+    assert asked_to_take_over(leader) == []
