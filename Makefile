@@ -1,6 +1,8 @@
 # make run           builds what a node needs, then starts one on loopback
 # make setup         builds everything, with the tools for tests
-# make test          builds, then runs the tests
+# make check         runs the lint and the unit tests that need no server: use it after each edit
+# make test          builds, then runs all but the slow tests
+# make explore       tries new random inputs and slow tests for SECONDS (900); SEED repeats a run
 # make test-slow     runs the slow tests: sanitizers, power cuts, kills, long differential runs
 # make test-clients  runs clients in other languages against kvnode and etcd
 # make test-deploy   tests the files in deploy/, and installs the programs that this needs
@@ -16,9 +18,9 @@
 # make fuzz          attacks every listener of a running cluster for SECONDS (600): ARGS=--help
 # make soak          uses the whole product for SECONDS (3600) while members are killed and frozen
 # make wheel         builds a source package and a wheel in dist/
-# make lint          runs all style checks; `make test` includes the quick ones
+# make lint          checks style, types and imports
 # make data-rewrite  regenerates expected test outputs and generated tables
-.PHONY: setup run test test-slow test-clients test-deploy bench bench-large bench-publish bench-core bench-costs bench-cleaning sim sim-many sim-bugs fuzz soak lint wheel data-rewrite clean
+.PHONY: setup run check test explore test-slow test-clients test-deploy bench bench-large bench-publish bench-core bench-costs bench-cleaning sim sim-many sim-bugs fuzz soak lint wheel data-rewrite clean
 
 # Tests start many processes, so cache bytecode even if the environment disables it.
 unexport PYTHONDONTWRITEBYTECODE
@@ -26,6 +28,7 @@ unexport PYTHONDONTWRITEBYTECODE
 VENV := .venv
 PY := $(VENV)/bin/python
 DIST := dist
+QUICK := -m "not slow and not clients and not deploy"
 
 setup:
 	@sh tools/setup.sh dev
@@ -37,8 +40,14 @@ run:
 lint: setup
 	@$(PY) tools/checks.py
 
+check: lint
+	@$(PY) -m pytest -n auto $(QUICK) -p tests.support.without_servers -o testpaths=tests/unit $(ARGS)
+
 test: setup
-	@$(PY) -m pytest -n auto -m "not slow and not clients and not deploy" $(ARGS)
+	@$(PY) -m pytest -n auto $(QUICK) $(ARGS)
+
+explore: setup
+	@$(PY) -m tools.explore --seconds $(or $(SECONDS),900) $(if $(SEED),--seed $(SEED))
 
 test-slow: setup
 	@$(PY) -m pytest -m "slow and not deploy" $(ARGS)

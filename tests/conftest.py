@@ -15,6 +15,7 @@ import signal
 from collections import Counter
 from collections.abc import Generator
 
+import hypothesis
 import pytest
 from xdist.remote import Producer
 from xdist.scheduler import LoadScopeScheduling
@@ -36,7 +37,20 @@ BUILDS_ETCD = "tests/differential/test_differential.py"   # unless it is already
 NICE = 10
 LONG_SECONDS = 60     # expected duration of a long test, unless its mark gives one
 TIMEOUT_FACTOR = 10         # a test times out after this multiple of its duration
+CASE_SECONDS = 10     # expected duration of a case that `quick_cases` makes slow
+CASES_SEEN = pytest.StashKey[Counter[str]]()
 DECLARED_SECONDS = pytest.StashKey[dict[str, float]]()
+
+
+@pytest.hookimpl(tryfirst=True)
+def pytest_configure(config: pytest.Config) -> None:
+    """Makes hypothesis try the same examples in every run, unless KVNODE_SEED selects others."""
+    seed = os.environ.get("KVNODE_SEED")
+    config.option.hypothesis_seed = seed
+    hypothesis.settings.register_profile(
+        "kvnode", derandomize=seed is None, database=None, deadline=None,
+        suppress_health_check=[hypothesis.HealthCheck.too_slow])
+    hypothesis.settings.load_profile("kvnode")
 
 
 @pytest.fixture(autouse=True)
@@ -96,7 +110,12 @@ def seconds_of(item: pytest.Item) -> float:
 
 
 def pytest_itemcollected(item: pytest.Item) -> None:
-    """Records the duration of each test that CI's slice may draw."""
+    """Applies the mark `quick_cases`, and records the duration of what `make explore` may draw."""
+    if quick_cases := item.get_closest_marker("quick_cases"):
+        seen = item.parent.stash.setdefault(CASES_SEEN, Counter())
+        seen[item.originalname] += 1
+        if seen[item.originalname] > quick_cases.args[0]:
+            item.add_marker(pytest.mark.slow(seconds=CASE_SECONDS))
     if not item.get_closest_marker("deploy"):
         item.config.stash.setdefault(DECLARED_SECONDS, {})[item.nodeid] = seconds_of(item)
 
@@ -108,7 +127,8 @@ def import_own_share(config: pytest.Config) -> None:
     """
     worker = getattr(config, "workerinput", None)
     if worker and config.args == config.getini("testpaths"):
-        files = sorted(path.relative_to(ROOT) for path in ROOT.glob("tests/**/test_*.py"))
+        pattern = f"{config.args[0]}/**/test_*.py"
+        files = sorted(path.relative_to(ROOT) for path in ROOT.glob(pattern))
         for file in files[int(worker["workerid"].removeprefix("gw")) :: worker["workercount"]]:
             with contextlib.suppress(Exception, pytest.skip.Exception):     # collection reports it
                 importlib.import_module(".".join(file.with_suffix("").parts))
@@ -134,7 +154,7 @@ def order(items: list[pytest.Item]) -> None:
     ranks: dict[str, int] = {}
     seen: Counter[str] = Counter()
     for unit in dict.fromkeys(scope(item.nodeid) for item in items):
-        folder = unit.split("/")[1]
+        folder = os.path.dirname(unit.partition("::")[0])
         seen[folder] += 1
         ranks[unit] = -1 if unit == BUILDS_ETCD else 0 if "::" in unit else seen[folder]
     items.sort(key=lambda item: ranks[scope(item.nodeid)])

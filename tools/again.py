@@ -1,4 +1,4 @@
-"""A pytest plugin for CI that retries each failed test once, on its own.
+"""A pytest plugin that retries each failed test once, on its own, and prints how to repeat it.
 
     make test ARGS="-p tools.again"
 
@@ -8,6 +8,8 @@ as FLAKY, so it depends on chance, timing or other tests.
 
 from __future__ import annotations
 
+import os
+import shlex
 import subprocess
 import sys
 from collections.abc import Iterator
@@ -36,6 +38,9 @@ def pytest_sessionfinish(session: pytest.Session) -> Iterator[None]:
         print(f"\nretrying on its own: {name}", flush=True)
         if passes(name, session.config.rootpath):
             print(f"FLAKY {name}", flush=True)
+    seed = f"KVNODE_SEED={os.environ['KVNODE_SEED']} " if "KVNODE_SEED" in os.environ else ""
+    for name in _failed:
+        print(f"Repeat it with: {seed}.venv/bin/python -m pytest {shlex.quote(name)}", flush=True)
 
 
 def passes(name: str, folder: Path) -> bool:

@@ -2,8 +2,7 @@
 
     python tools/checks.py [NAME ...]
 
-Prints the findings and exits with status 1 if any check fails. `tests/unit/tools/test_lint.py`
-runs the same checks.
+Prints the findings and exits with status 1 if any check fails.
 """
 
 from __future__ import annotations
@@ -13,6 +12,7 @@ import subprocess
 import sys
 import tomllib
 from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
 from graphlib import CycleError, TopologicalSorter
 from importlib.util import resolve_name
 from pathlib import Path
@@ -249,9 +249,11 @@ CHECKS: dict[str, Callable[[], list[str]]] = {
 
 def main() -> int:
     """Runs the checks named on the command line, or all of them by default."""
+    with ThreadPoolExecutor() as pool:
+        results = {name: pool.submit(CHECKS[name]) for name in sys.argv[1:] or CHECKS}
     bad = 0
-    for name in sys.argv[1:] or CHECKS:
-        found = CHECKS[name]()
+    for name, result in results.items():
+        found = result.result()
         print(f"{name}: {'ok' if not found else ''}")
         for line in found:
             print(line)

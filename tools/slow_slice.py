@@ -1,15 +1,15 @@
-"""Runs as many slow tests as fit in a time limit, in an order chosen by a commit hash.
+"""Runs as many slow tests as fit in a time limit, in an order chosen by a seed.
 
-    python -m tools.slow_slice HASH --minutes 12
-    python -m tools.slow_slice HASH --minutes 270 --shard 3 --shards 12
+    python -m tools.slow_slice SEED --minutes 12
+    python -m tools.slow_slice SEED --minutes 270 --shard 3 --shards 12
 
-The tests are shuffled by the hash and run sequentially. Each declares its duration with
+The tests are shuffled by the seed and run sequentially. Each declares its duration with
 `@pytest.mark.slow(seconds=...)` (see tests/conftest.py). A test starts only if twice that time
 remains, to allow for a retry (`tools/again.py`). On a busy machine, the estimates are scaled up by
 how much the earlier tests overran. A test that has started keeps its usual timeout, so the deadline
 never fails it. Exits with pytest's status.
 
-The shards of one hash contain every test once. A shard fails if it has to leave out a test.
+The shards of one seed contain every test once. A shard fails if it has to leave out a test.
 """
 
 from __future__ import annotations
@@ -24,15 +24,15 @@ import pytest
 from tests.conftest import seconds_of
 from tools import again
 
-MINUTES = 12.0
+MINUTES = 10.5      # about what `make explore` leaves
 SECONDS_MAX = 300   # of one test; it and its retry must fit into MINUTES, with time to spare
 
 
 class Slice:
     """A pytest plugin that shuffles the tests and starts those that fit."""
 
-    def __init__(self, name: str, deadline: float, shard: int = 0, shards: int = 1) -> None:
-        self.name = name
+    def __init__(self, seed: str, deadline: float, shard: int = 0, shards: int = 1) -> None:
+        self.seed = seed
         self.deadline = deadline
         self.shard = slice(shard, None, shards)
         self.left_out = 0
@@ -41,7 +41,7 @@ class Slice:
     @pytest.hookimpl(trylast=True)
     def pytest_collection_modifyitems(self, items: list[pytest.Item]) -> None:
         items.sort(key=lambda item: item.nodeid)
-        random.Random(self.name).shuffle(items)
+        random.Random(self.seed).shuffle(items)
         items[:] = items[self.shard]
 
     def pytest_runtestloop(self, session: pytest.Session) -> bool:
@@ -75,15 +75,15 @@ class Slice:
 def main() -> int:
     """Runs the slice; returns pytest's exit status."""
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("hash")
+    parser.add_argument("seed")
     parser.add_argument("--minutes", type=float, default=MINUTES)
     parser.add_argument("--shard", type=int, default=0, help="counted from 0")
     parser.add_argument("--shards", type=int, default=1)
     parser.add_argument("-k", default="", help="only the tests that match, as in pytest")
     options = parser.parse_args()
-    print(f"running slow tests for {options.minutes:g} minutes, seed {options.hash}", flush=True)
+    print(f"running slow tests for {options.minutes:g} minutes, seed {options.seed}", flush=True)
     deadline = time.monotonic() + options.minutes * 60
-    one = Slice(options.hash, deadline, options.shard, options.shards)
+    one = Slice(options.seed, deadline, options.shard, options.shards)
     status = pytest.main(
         ["-vv", "-m", "(slow or clients) and not deploy", "-k", options.k, "-rs", "--durations=10"],
         plugins=[one, again])

@@ -35,9 +35,9 @@ jobs:
         run: >-
           sudo env "PATH=$PATH" .venv/bin/python -m tools.slow_slice "$GITHUB_SHA" --minutes 270
           --shard ${{ strategy.job-index }} --shards ${{ strategy.job-total }}
-      - name: new seeds of the simulator
+      - name: new random inputs
         if: ${{ !cancelled() }}
-        run: make sim-many SECONDS=900 JOBS=4
+        run: sudo env "PATH=$PATH" make explore
 
   deploy:
     runs-on: ubuntu-24.04

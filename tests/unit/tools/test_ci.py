@@ -49,19 +49,22 @@ def test_a_test_that_passes_on_retry_is_flaky_and_fails_the_run(tmp_path: Path) 
         line for line in done.stdout.splitlines() if line.startswith("FLAKY")]
 
 
-def test_a_test_that_fails_twice_fails_the_run(tmp_path: Path) -> None:
+def test_a_test_that_fails_twice_fails_the_run(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("KVNODE_SEED", "7")
     done = run(tmp_path, "def test(): assert False", "-p", "tools.again")
     assert done.returncode == 1 and done.stdout.count("1 failed in") == 2, done.stdout
     assert "FLAKY" not in done.stdout
+    assert "KVNODE_SEED=7 .venv/bin/python -m pytest test_it.py::test\n" in done.stdout
 
 
 def test_every_slow_test_fits_into_a_slice(pytestconfig: pytest.Config) -> None:
     """It sees all tests that were collected, also those that this run leaves out."""
     assert 2 * slow_slice.SECONDS_MAX < 60 * slow_slice.MINUTES
-    assert f"--minutes {slow_slice.MINUTES:g}\n" in (ROOT / ".ci/run").read_text()
     declared = pytestconfig.stash[DECLARED_SECONDS]
     too_long = [name for name, seconds in declared.items() if seconds > slow_slice.SECONDS_MAX]
-    assert not too_long, "CI would never run these tests: cut them into shorter ones"
+    assert not too_long, "no slice would ever run these tests: cut them into shorter ones"
 
 
 class Worker:

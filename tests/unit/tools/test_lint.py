@@ -1,8 +1,4 @@
-"""Runs the quick structure and style checks of `make lint`.
-
-mypy and cython-lint are left out because they take a sixth as long as the whole test suite.
-`.ci/run` runs them before the tests, through `make lint`.
-"""
+"""The checks of `make lint` find what they are meant to find."""
 
 from __future__ import annotations
 
@@ -11,13 +7,6 @@ from pathlib import Path
 import pytest
 
 from tools import checks
-from tools.checks import CHECKS
-
-
-@pytest.mark.parametrize("name", sorted(CHECKS.keys() - {"mypy", "cython-lint"}))
-def test_check_passes(name: str) -> None:
-    found = CHECKS[name]()
-    assert not found, "\n".join(found)
 
 
 @pytest.fixture

@@ -87,7 +87,7 @@ def build(message: Message, given: dict[str, Any]) -> Message:
 
 
 @pytest.mark.parametrize("kind", KINDS, ids=lambda kind: kind.DESCRIPTOR.name)
-@settings(max_examples=8, deadline=None, derandomize=True)
+@settings(max_examples=8)
 @given(data=st.data())
 def test_a_message_is_the_same_after_a_round_trip(kind: type[Message], data: Any) -> None:
     message = build(kind(), data.draw(contents(kind.DESCRIPTOR)))
@@ -237,7 +237,7 @@ def test_enums_by_name_or_number(order: str, number: int) -> None:
     assert message == rpc_pb2.RangeRequest(sort_order=number)  # type: ignore[arg-type]
 
 
-@settings(max_examples=300, deadline=None, derandomize=True)
+@settings(max_examples=300)
 @given(st.binary(max_size=60) | st.text(alphabet='{}[]":,\\u0dtrue1e-.key ', max_size=40))
 def test_arbitrary_bytes_are_accepted_or_refused(body: bytes | str) -> None:
     raw = body if isinstance(body, bytes) else body.encode()

@@ -83,7 +83,7 @@ def test_golden_results():
     assert codec_probe.parse_results(GOLDEN_RESULTS) == RESULTS
 
 
-@settings(max_examples=100, deadline=None, derandomize=True)
+@settings(max_examples=100)
 @given(GROUPS)
 def test_batches_match_the_reference(groups: list[dict[str, Any]]):
     data = envelope.build_batch(groups)
@@ -92,7 +92,7 @@ def test_batches_match_the_reference(groups: list[dict[str, Any]]):
     assert codec_probe.check_batch(data) == (len(groups), sum(len(g["requests"]) for g in groups))
 
 
-@settings(max_examples=60, deadline=None, derandomize=True)
+@settings(max_examples=60)
 @given(st.lists(GROUPS, min_size=1, max_size=4))
 def test_merge_is_concatenation_of_groups(parts: list[list[dict[str, Any]]]):
     merged = envelope.merge([envelope.build_batch(part) for part in parts])
@@ -175,7 +175,7 @@ def test_refused_group_needs_a_code_and_no_results():
         codec_probe.parse_results(bytes(data))
 
 
-@settings(max_examples=200, deadline=None, derandomize=True)
+@settings(max_examples=200)
 @given(st.binary(max_size=200), BYTE)
 def test_random_bytes(data: bytes, which: int):
     fuzz_envelope.fuzz(bytes([which]) + data)

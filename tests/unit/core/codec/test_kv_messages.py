@@ -305,7 +305,7 @@ def arguments(draw: st.DrawFn, message: type[Message]) -> dict[str, Any]:
     return out
 
 
-@settings(max_examples=200, deadline=None, derandomize=True)
+@settings(max_examples=200)
 @given(st.sampled_from(sorted(REQUEST)), st.data())
 def test_requests_equal_protobuf(name: str, choose: st.DataObject):
     message, kind = REQUEST[name]
@@ -426,7 +426,7 @@ def answers(draw: st.DrawFn, depth: int = 3) -> tuple[int, dict[str, Any], Messa
     return kind, fields, message
 
 
-@settings(max_examples=300, deadline=None, derandomize=True)
+@settings(max_examples=300)
 @given(answers(), FLAGS)
 def test_responses_equal_protobuf(answer: tuple[int, dict[str, Any], Message], late: bool):
     kind, fields, message = answer
@@ -446,7 +446,7 @@ def test_lengths_around_a_longer_prefix(size: int):
         assert codec_probe.encode_answer(kind, fields) == deterministic(message)
 
 
-@settings(max_examples=100, deadline=None, derandomize=True)
+@settings(max_examples=100)
 @given(KVS)
 def test_keyvalue_equals_protobuf(kv: kv_pb2.KeyValue):
     raw = deterministic(kv)
@@ -463,7 +463,7 @@ def test_keys_only_returns_none_for_damaged_input():
     assert codec_probe.keys_only(b"\x0a\x05k") is None
 
 
-@settings(max_examples=100, deadline=None, derandomize=True)
+@settings(max_examples=100)
 @given(
     HEADERS,
     st.lists(st.tuples(st.integers(0, 2**32 - 1), st.integers(0, 31)), max_size=5),
@@ -598,7 +598,7 @@ def write_ops(draw: st.DrawFn, depth: int) -> list[bytes]:
     return ops
 
 
-@settings(max_examples=200, deadline=None, derandomize=True)
+@settings(max_examples=200)
 @given(write_ops(3), write_ops(2), st.integers(1, 8))
 def test_duplicate_keys_match_the_reference(
     success: list[bytes], failure: list[bytes], ops_max: int

@@ -82,7 +82,7 @@ def churn_and_count(seed: int, block_max: int) -> None:
 @pytest.mark.parametrize("examples", [20, pytest.param(300, marks=pytest.mark.slow)])
 def test_counts_match_the_reference_at_every_revision(examples: int) -> None:
     test = given(st.integers(0, 1 << 32), st.sampled_from([2, 3, 8, 16]))(churn_and_count)
-    settings(max_examples=examples, deadline=None, derandomize=True)(test)()
+    settings(max_examples=examples)(test)()
 
 
 def test_a_long_key_between_two_runs_of_empty_blocks_is_found() -> None:

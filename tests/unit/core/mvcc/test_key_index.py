@@ -252,7 +252,7 @@ def test_tombstone_exactly_at_the_compact_revision_stays() -> None:
 KEY = st.sampled_from([b"a", b"b", b"a\0", b"\xff", PREFIX[:510], PREFIX, PREFIX + b"\0", b"m"])
 
 
-@settings(max_examples=150, deadline=None, derandomize=True)
+@settings(max_examples=150)
 @given(
     steps=st.lists(
         st.one_of(

@@ -61,7 +61,7 @@ def play(w: Writer, steps: list) -> None:
             w.write(*{op[0]: op for op in step}.values())
 
 
-@settings(max_examples=100, deadline=None, derandomize=True)
+@settings(max_examples=100)
 @given(steps=HISTORY, requests=st.lists(REQUEST, min_size=1, max_size=12))
 def test_every_option_matches_the_reference(steps: list, requests: list[Request]) -> None:
     store = MemStore()
@@ -79,7 +79,7 @@ def test_every_option_matches_the_reference(steps: list, requests: list[Request]
     w.close()
 
 
-@settings(max_examples=80, deadline=None, derandomize=True)
+@settings(max_examples=80)
 @given(steps=HISTORY, request=REQUEST, work=st.integers(1, 12))
 def test_sliced_range_matches_unsliced(steps: list, request: Request, work: int) -> None:
     """Keys updated, created or deleted between slices do not affect the response."""

@@ -121,7 +121,7 @@ def test_names_are_unique() -> None:
 
 
 @pytest.mark.slow(seconds=30)
-@settings(max_examples=50, deadline=None, derandomize=True)   # a fork each
+@settings(max_examples=50)   # a fork each
 @given(st.lists(st.tuples(st.integers(0, 1 << 40), st.integers(1, 5)), max_size=20))
 def test_buckets(seen: list[tuple[int, int]]) -> None:
     """Uses a forked child's region, because Python cannot read a process's private meters."""

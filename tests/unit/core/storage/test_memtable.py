@@ -133,7 +133,7 @@ class Layers(RuleBasedStateMachine):
 
 TestLayers = Layers.TestCase
 TestLayers.settings = settings(
-    max_examples=40, stateful_step_count=25, deadline=None, derandomize=True)
+    max_examples=40, stateful_step_count=25)
 
 
 def test_threads_see_only_whole_commits() -> None:

@@ -60,7 +60,7 @@ def run(store, script: list[tuple[list[tuple], str]]) -> None:
 
 
 @pytest.mark.parametrize("kind", KINDS)
-@settings(max_examples=60, deadline=None, derandomize=True)
+@settings(max_examples=60)
 @given(script=st.lists(transaction, min_size=1, max_size=8))
 def test_equals_the_oracle(kind: str, script: list[tuple[list[tuple], str]]) -> None:
     if kind == "memory":

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import pytest
-from hypothesis import given, settings
+from hypothesis import given
 from hypothesis import strategies as st
 
 from kvnode.pipeline.formats.jsonl import encode_line
@@ -57,7 +57,6 @@ def test_prefix_and_slash_are_not_doubled(name: str) -> None:
     assert pairs(contents) == {b"/a/b": b""}
 
 
-@settings(derandomize=True, deadline=None)
 @given(st.sampled_from([b"", b"/", b"/a/", b"\xff"]), st.binary(max_size=3), st.binary())
 def test_any_record_reads_back(start: bytes, rest: bytes, value: bytes) -> None:
     key = b"/a/" + start + rest
