@@ -9,7 +9,7 @@ from multiprocessing.connection import Connection
 from urllib.parse import urlsplit
 
 from tests.support.process import Server, free_ports
-from tests.support.slow_link import SlowLink
+from tests.support.tcp_proxy import TcpProxy
 
 
 @contextmanager
@@ -38,6 +38,6 @@ def delayed_peers(nodes: Sequence[Server], round_trip: float) -> Iterator[None]:
 def _forward(targets: dict[int, int], round_trip: float, parent: Connection) -> None:
     with ExitStack() as stack, suppress(EOFError):
         for port, target in targets.items():
-            stack.enter_context(SlowLink(target, round_trip=round_trip, port=port))
+            stack.enter_context(TcpProxy(target, round_trip=round_trip, port=port))
         parent.send("listening")
         parent.recv()

@@ -10,8 +10,8 @@ import pytest
 
 from kvnode.client.client import Client
 from tests.cluster.nemesis import Trial, trial
+from tests.cluster.peer_proxy import PeerProxy
 from tests.faults.history import Writers
-from tests.faults.peer_proxy import PeerProxy
 from tests.support.catch_up import (
     WAIT_SECONDS_MAX,
     fill,

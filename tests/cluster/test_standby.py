@@ -10,7 +10,7 @@ import pytest
 from kvnode.client.client import Client
 from tests.support.cluster import Cluster, checked
 from tests.support.process import free_ports
-from tests.support.slow_link import SlowLink
+from tests.support.tcp_proxy import TcpProxy
 
 
 @pytest.mark.slow(seconds=20)
@@ -20,7 +20,7 @@ def test_the_voters_do_not_wait_for_a_distant_learner(tmp_path: Path) -> None:
     voters, endpoints = [*cluster.nodes], cluster.endpoints
     learner = cluster.new_node("standby")
     learner.argv[learner.argv.index("--listen-peer-urls") + 1] = f"http://127.0.0.1:{port}"
-    link = SlowLink(port, round_trip=0.1, port=urlsplit(learner.peer_url).port)
+    link = TcpProxy(port, round_trip=0.1, port=urlsplit(learner.peer_url).port)
     with link, checked(cluster), Client(endpoints, timeout=60) as client:
         cluster.start(voters)
         client.member_add([learner.peer_url], learner=True)

@@ -18,7 +18,7 @@ from kvnode._core.storage.store_txn import TREE_AUTH, ReadTxn
 from kvnode.base.codes import STATUS, Code
 from kvnode.client.client import Client
 from kvnode.proto import rpc_pb2 as pb
-from tests.faults.peer_proxy import Flow, PeerProxy
+from tests.cluster.peer_proxy import Outbox, PeerProxy
 from tests.support.cluster import Cluster, serving
 from tests.support.live_database import read_database
 from tests.support.node import Node
@@ -36,9 +36,9 @@ class Recorder(PeerProxy):
         super().__init__(1, share=0.0)
         self.messages: list[bytes] = []
 
-    def _pass_on(self, flow: Flow, message: bytes) -> None:
+    def pass_on(self, outbox: Outbox, message: bytes) -> None:
         self.messages.append(message)
-        super()._pass_on(flow, message)
+        super().pass_on(outbox, message)
 
 
 class Setup(NamedTuple):

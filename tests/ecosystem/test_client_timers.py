@@ -23,7 +23,7 @@ from tests.ecosystem.suite import need
 from tests.support.cluster import Cluster, serving
 from tests.support.node import ROOT, Node
 from tests.support.process import send_signal
-from tests.support.slow_link import SlowLink
+from tests.support.tcp_proxy import TcpProxy
 
 DEFAULT_TIMEOUT_SECONDS = 5
 
@@ -107,7 +107,7 @@ def test_a_long_message_crosses_a_slow_link_once(
     node: Node, language: str, adapter: list[str], size: int, rate: int
 ) -> None:
     url, value = url_of(node, language), os.urandom(size)
-    with SlowLink(port_of(url), rate, round_trip=0.08) as link, running(
+    with TcpProxy(port_of(url), rate, round_trip=0.08) as link, running(
         adapter, [url.replace(str(port_of(url)), str(link.port))] * 2
     ) as program:
         with within(30, "put"):
@@ -157,7 +157,7 @@ def test_each_address_of_a_name_is_tried(
     script = f'mount --bind {tmp_path}/hosts /etc/hosts && exec "$@"'
     with ExitStack() as stack:
         port = port_of(url)
-        links = [stack.enter_context(SlowLink(port, host=host, port=port)) for host in hosts]
+        links = [stack.enter_context(TcpProxy(port, host=host, port=port)) for host in hosts]
         program = stack.enter_context(running(
             ["unshare", "--mount", "sh", "-c", script, "-", *adapter],
             [url.replace("127.0.0.1", "members.test")]))

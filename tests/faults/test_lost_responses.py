@@ -6,16 +6,37 @@ middle of responses.
 
 from __future__ import annotations
 
+import random
 from pathlib import Path
 
 import pytest
 
 from kvnode.base.failpoint import FOLDER_VARIABLE, VARIABLE
 from tests.faults.history import Verdict, Writers
-from tests.faults.proxy import Proxy
 from tests.support.node import Node
+from tests.support.tcp_proxy import Flow, TcpProxy
 
 HOPS = {"applier to gateway": "applier:result:40:drop", "to consensus": "gateway:proposal:40:drop"}
+
+
+class CuttingProxy(TcpProxy):
+    """Cuts each connection after a random number of response bytes, while `cutting` is true."""
+
+    def __init__(self, target: int, seed: int) -> None:
+        super().__init__(target)
+        self.rng = random.Random(seed)
+        self.cutting = True
+        self.cuts = 0
+
+    async def forward(self, flow: Flow) -> None:
+        left = self.rng.randint(300, 6000)
+        while data := await flow.read():
+            if self.cutting and flow.lane is self.down and len(data) > left:
+                await flow.write(data[:left])
+                self.cuts += 1
+                raise ConnectionAbortedError
+            await flow.write(data)
+            left -= len(data)
 
 
 def drop_messages(folder: Path, point: str, answers: int, seed: int) -> Verdict:
@@ -35,20 +56,14 @@ def drop_messages(folder: Path, point: str, answers: int, seed: int) -> Verdict:
 
 def cut_connections(folder: Path, answers: int, seed: int, window: bool = True) -> Verdict:
     node = Node(folder / "data", env={} if window else {"KVNODE_TEST_NO_WINDOW": "1"})
-    node.start()
-    proxy = Proxy(node.zmq_port, seed)
-    proxy.start()
-    try:
-        writers = Writers(proxy.endpoint, count=4, seed=seed, timeout=90)
+    with node, CuttingProxy(node.zmq_port, seed) as proxy:
+        writers = Writers(f"tcp://{proxy.address}", count=4, seed=seed, timeout=90)
         writers.start()
         writers.wait_answered(answers, 240)
         proxy.cutting = False
         writers.finish()
         verdict = writers.check()
-        print(f"\nconnections cut: {proxy.cuts}, {proxy.dropped_bytes} bytes dropped; {verdict}")
-    finally:
-        proxy.close()
-        node.stop()
+        print(f"\nconnections cut: {proxy.cuts}; {verdict}")
     node.fsck()
     return verdict
 

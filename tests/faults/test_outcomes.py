@@ -35,10 +35,10 @@ from kvnode.client.grpc_link import GrpcLink
 from kvnode.client.messages import txn_request
 from kvnode.proto.v3lock_pb2 import LockRequest
 from kvnode.server.discovery import by_service
+from tests.faults.losing_proxy import LosingProxy
 from tests.support.cluster import Cluster, serving
 from tests.support.console import Console
 from tests.support.node import Node
-from tests.support.relay import LosingRelay
 
 WAIT_SECONDS = 60
 PROTOCOLS = "grpc", "native", "native without a session"
@@ -212,10 +212,10 @@ def store(node: Node) -> Iterator[Client]:
 @pytest.mark.parametrize("protocol", PROTOCOLS)
 def test_a_message_is_lost(node: Node, store: Client, protocol: str, lost: str) -> None:
     for kind in kinds(protocol):
-        with LosingRelay(port_of(node, protocol)) as relay, \
-                connect(protocol, relay.address) as client:
-            told = check(kind, client, store, partial(relay.lose, lost))
-            assert not relay.armed
+        with LosingProxy(port_of(node, protocol)) as proxy, \
+                connect(protocol, proxy.address) as client:
+            told = check(kind, client, store, partial(proxy.lose, lost))
+            assert not proxy.armed
         if protocol != "native" or not WRITES[kind].resent:
             assert told == "unknown", kind
         elif lost == "response" and ("prev_kv" in kind or "reads" in kind):
@@ -230,12 +230,12 @@ def test_a_message_is_lost(node: Node, store: Client, protocol: str, lost: str) 
 def test_no_member_responds_afterwards(node: Node, store: Client, protocol: str, lost: str) -> None:
     def fault() -> None:
         client.timeout = 0.5
-        relay.lose(lost, then=partial(setattr, relay, "refuses", True))
+        proxy.lose(lost, then=partial(setattr, proxy, "refuses", True))
 
     told: Counter[str] = Counter()
     for kind in kinds(protocol):
-        with LosingRelay(port_of(node, protocol)) as relay, \
-                connect(protocol, relay.address) as client:
+        with LosingProxy(port_of(node, protocol)) as proxy, \
+                connect(protocol, proxy.address) as client:
             told[check(kind, client, store, fault)] += 1
     assert told["unknown"] and not told["done"] and not told["applied"]
 
@@ -249,9 +249,9 @@ def test_the_member_is_lost(tmp_path: Path, protocol: str) -> None:
         for number, kind in enumerate(kind for kind in kinds(protocol) if "member" not in kind):
             victim = cluster.followers()[0] if number % 2 else cluster.leader()
             others = [port_of(one, protocol) for one in cluster.nodes if one is not victim]
-            with LosingRelay(port_of(victim, protocol)) as relay, \
-                    connect(protocol, relay.address, *others) as client:
-                fault = partial(relay.lose, "response", then=victim.kill)
+            with LosingProxy(port_of(victim, protocol)) as proxy, \
+                    connect(protocol, proxy.address, *others) as client:
+                fault = partial(proxy.lose, "response", then=victim.kill)
                 outcome = check(kind, client, store, fault)
             assert outcome != "unknown" or protocol == "grpc" or not WRITES[kind].resent, kind
             told[outcome] += 1
@@ -312,9 +312,9 @@ def test_recipes_carry_on(node: Node, store: Client, protocol: str, lost: str) -
     """The fault hits the grant, the key's transaction, and what follows."""
     for skip in range(4):
         name = str(next(_numbers))
-        with LosingRelay(port_of(node, protocol)) as relay, \
-                connect(protocol, relay.address) as client:
-            relay.lose(lost, skip)
+        with LosingProxy(port_of(node, protocol)) as proxy, \
+                connect(protocol, proxy.address) as client:
+            proxy.lose(lost, skip)
             with client.election(name).lead("first") as leadership:
                 leadership.proclaim("second")
                 (key,) = store.range(f"{name}/", prefix=True).kvs
@@ -325,17 +325,17 @@ def test_recipes_carry_on(node: Node, store: Client, protocol: str, lost: str) -
 
 def test_discovery_carries_on(node: Node, store: Client) -> None:
     store.put("/_etcd/registry/token/_config/size", "1")
-    with LosingRelay(node.port) as relay:
-        relay.lose("response", skip=2)      # two reads precede the registration
-        config = Config(discovery_token="token", discovery_endpoints=(relay.address,),
+    with LosingProxy(node.port) as proxy:
+        proxy.lose("response", skip=2)      # two reads precede the registration
+        config = Config(discovery_token="token", discovery_endpoints=(proxy.address,),
                         initial_advertise_peer_urls=("http://127.0.0.1:2380",))
-        assert len(by_service(config)) == 1 and not relay.armed
+        assert len(by_service(config)) == 1 and not proxy.armed
 
 
 def test_a_guard_is_not_taken_for_the_conditions(node: Node, store: Client) -> None:
-    with LosingRelay(node.zmq_port) as relay, connect("native", relay.address) as client, \
+    with LosingProxy(node.zmq_port) as proxy, connect("native", proxy.address) as client, \
             store.lock("guard") as guard:
-        relay.lose("response")
+        proxy.lose("response")
         with pytest.raises(AppliedError) as caught:
             client.txn(version("warm") == 0, then=[put("k", "")], otherwise=[get("k")], guard=guard)
     assert caught.value.succeeded is None
@@ -353,9 +353,9 @@ def test_commands_say_what_happened(
     status: int, said: str,
 ) -> None:
     store.put(key := str(next(_numbers)))
-    with LosingRelay(port_of(node, protocol)) as relay:
-        relay.lose("response")
-        url = url_of(relay.address, protocol)
+    with LosingProxy(port_of(node, protocol)) as proxy:
+        proxy.lose("response")
+        url = url_of(proxy.address, protocol)
         assert run([*words.replace("KEY", key).split(), "--endpoints", url,
                     f"--command-timeout={WAIT_SECONDS}s"]) == status
     printed = capsys.readouterr().err
@@ -364,11 +364,11 @@ def test_commands_say_what_happened(
 
 def test_the_console_shows_a_conflict_whose_response_is_lost(node: Node, store: Client) -> None:
     store.put(key := str(next(_numbers)), "theirs")
-    with LosingRelay(node.zmq_port) as relay, Console(f"tcp://{relay.address}") as console:
+    with LosingProxy(node.zmq_port) as proxy, Console(f"tcp://{proxy.address}") as console:
         console.post("save", path="warm", value="", seen=0)
-        relay.lose("response")
+        proxy.lose("response")
         saved = console.post("save", path=key, value="bWluZQ==", seen=0)
-        assert not relay.armed
+        assert not proxy.armed
     assert not saved["done"] and saved["key"]["value"] == "dGhlaXJz"
 
 

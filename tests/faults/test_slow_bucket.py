@@ -8,7 +8,7 @@ from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 import pytest
 
 from kvnode.backup.storage import Bucket
-from tests.support.slow_link import SlowLink
+from tests.support.tcp_proxy import TcpProxy
 
 
 class Accepting(BaseHTTPRequestHandler):
@@ -22,7 +22,7 @@ class Accepting(BaseHTTPRequestHandler):
 @pytest.mark.slow(seconds=40)
 def test_a_slow_upload_is_sent_once(monkeypatch: pytest.MonkeyPatch) -> None:
     with (ThreadingHTTPServer(("127.0.0.1", 0), Accepting) as server,
-          SlowLink(server.server_port, 100_000) as link):
+          TcpProxy(server.server_port, 100_000) as link):
         threading.Thread(target=server.handle_request, daemon=True).start()
         monkeypatch.setenv("AWS_ENDPOINT", f"http://{link.address}")
         monkeypatch.setenv("AWS_SKIP_SIGNATURE", "true")

@@ -11,6 +11,7 @@ import contextlib
 import logging
 import os
 import signal
+import struct
 import threading
 import traceback
 from collections.abc import Callable, Iterator
@@ -25,8 +26,11 @@ from kvnode.base.errors import LockLostError, RequestError, UnavailableError, Un
 from kvnode.client.client import AsyncClient, Client
 from tests.support.clock import Clock
 from tests.support.etcd import etcd_cluster, find, why_missing
-from tests.support.relay import Relay
 from tests.support.styles import STYLES, Target, run, targets
+from tests.support.tcp_proxy import TcpProxy
+
+GOAWAY = struct.pack(">BHBBIII", 0, 8, 7, 0, 0, 0x7FFFFFFF, 0)
+"""An HTTP/2 GOAWAY frame with no error code, which lets open streams finish."""
 
 SECRET = "--auth-token=jwt,sign-method=HS256,ttl=1s,priv-key="
 
@@ -64,7 +68,9 @@ def test_events_arrive_exactly_once_across_connection_faults(
                 clock.run(30 if fault == "freeze" else 1)    # speed up the heartbeat timeout
                 for member in members:
                     # A cut affects both members. Freezing and thawing affect only one.
-                    if member is members[written % 2] or fault not in ("freeze", "thaw"):
+                    if fault == "goaway":
+                        member.send_to_clients(GOAWAY)
+                    elif member is members[written % 2] or fault not in ("freeze", "thaw"):
                         getattr(member, fault)()
                 writer.put(f"once/{written % 2}", str(written))
                 assert (await anext(watch)).kv.value == b"%d" % written
@@ -72,8 +78,8 @@ def test_events_arrive_exactly_once_across_connection_faults(
                 for member in members:
                     member.thaw()
 
-    goodbye = ["send_goaway"] if server.scheme == "http" else []
-    with Relay(server.port) as one, Relay(server.port) as other:
+    goodbye = ["goaway"] if server.scheme == "http" else []
+    with TcpProxy(server.port) as one, TcpProxy(server.port) as other:
         members = one, other
         run(case, style, [f"{server.scheme}://{one.address}" for one in members], clock)
 
@@ -114,7 +120,7 @@ def test_all_members_are_unreachable_for_ten_minutes(
             assert monotonic() < back + 6       # two seconds when the machine is not busy
             assert losses == [False]
 
-    with Relay(server.port) as members, caplog.at_level(logging.INFO, "kvnode"):
+    with TcpProxy(server.port) as members, caplog.at_level(logging.INFO, "kvnode"):
         run(case, style, f"{server.scheme}://{members.address}", clock)
 
 
@@ -141,7 +147,7 @@ def test_mirror_resyncs_after_a_compaction(
     writer.delete("heal/", prefix=True)
     for key in "abd":
         writer.put(f"heal/{key}", "1")
-    with Relay(server.port) as members:
+    with TcpProxy(server.port) as members:
         run(case, style, f"{server.scheme}://{members.address}")
 
 
@@ -168,7 +174,7 @@ def test_idle_watch_survives_a_compaction(
             writer.put("quiet", "1")
             assert (await event).kv.value == b"1"
 
-    with Relay(server.port) as members:
+    with TcpProxy(server.port) as members:
         run(case, style, f"{server.scheme}://{members.address}")
 
 
@@ -187,7 +193,7 @@ def test_watch_starts_before_the_server_is_reachable(
         assert (await first).kv.mod_revision == revision
 
     revision = writer.put("early", "bird").revision
-    with Relay(server.port) as members:
+    with TcpProxy(server.port) as members:
         members.refuses = True
         run(case, style, f"{server.scheme}://{members.address}", timeout=0.2)
 

@@ -16,7 +16,7 @@ from tests.support.cluster import SETTLE_SECONDS, Cluster
 from tests.support.linear import wait_until
 from tests.support.node import Node
 from tests.support.process import free_ports
-from tests.support.slow_link import SlowLink
+from tests.support.tcp_proxy import TcpProxy
 
 LINK = {"bytes_per_second": 20e6 / 8, "round_trip": 0.03}
 PASSWORD = "secret"
@@ -53,7 +53,7 @@ class Members(Cluster):
         self._tls = self.certificate("nobody")      # so the password decides who the user is
 
         def slow(target: int, port: int = 0) -> str:
-            return stack.enter_context(SlowLink(target, port=port, **LINK)).address
+            return stack.enter_context(TcpProxy(target, port=port, **LINK)).address
 
         self.urls: dict[str, list[str]] = {"grpc": [], "native": []}
         for node, peer_port in zip(self.nodes, free_ports(3), strict=True):

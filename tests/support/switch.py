@@ -21,7 +21,7 @@ import time
 from contextlib import suppress
 from typing import NamedTuple
 
-from tests.support.slow_link import Lane
+from tests.support.tcp_proxy import Lane
 
 QUEUE_SECONDS = 0.1
 PRIORITY = -10      # a wire does not get slower when the machine is busy

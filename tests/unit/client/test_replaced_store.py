@@ -12,7 +12,7 @@ import pytest
 from kvnode import Client, LockLostError, StoreReplacedError
 from tests.support.catch_up import wait_until
 from tests.support.node import CLI, ROOT, Node
-from tests.support.relay import Relay
+from tests.support.tcp_proxy import TcpProxy
 
 WAIT_SECONDS = 60
 
@@ -40,12 +40,12 @@ def test_a_watch_fails_and_a_mirror_reloads(
     nodes: dict[str, Node], scheme: str, second: str
 ) -> None:
     ports = {name: one.port if scheme == "http" else one.zmq_port for name, one in nodes.items()}
-    with (Relay(ports["first"]) as relay,
-          Client(f"{scheme}://{relay.address}", WAIT_SECONDS) as client,
+    with (TcpProxy(ports["first"]) as proxy,
+          Client(f"{scheme}://{proxy.address}", WAIT_SECONDS) as client,
           client.mirror() as mirror, client.watch("a", timeout=WAIT_SECONDS) as watch):
         assert mirror.copy() == {b"a": b"first", b"first": b""}
-        relay.port = ports[second]
-        relay.cut()
+        proxy.target = ports[second]
+        proxy.cut()
         wait_until(lambda: mirror["a"] == second.encode() and mirror.connected)
         assert "first" not in mirror
         with pytest.raises(StoreReplacedError, match="gone back" if second == "older" else "ID"):
@@ -84,13 +84,13 @@ def test_a_deleted_key_ends_the_lock(client: Client, kind: str) -> None:
 
 
 def test_a_deletion_that_was_compacted_ends_the_lock(node: Node, client: Client) -> None:
-    with Relay(node.port) as relay, Client(f"http://{relay.address}", WAIT_SECONDS) as holder, \
+    with TcpProxy(node.port) as proxy, Client(f"http://{proxy.address}", WAIT_SECONDS) as holder, \
             holder.lock("name", ttl=600) as lock:
-        relay.refuses = True
-        relay.cut()
+        proxy.refuses = True
+        proxy.cut()
         client.delete(lock.key)
         client.compact(client.put("a").revision)
-        relay.refuses = False
+        proxy.refuses = False
         wait_until(lambda: not lock.held)
 
 

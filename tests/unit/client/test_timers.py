@@ -19,7 +19,7 @@ from kvnode.base.codes import Kind
 from kvnode.client import addresses, grpc_channel, link, messages
 from tests.support import etcd
 from tests.support.outcomes import call_all, start
-from tests.support.slow_link import SlowLink
+from tests.support.tcp_proxy import TcpProxy
 
 HOSTS = "127.0.0.2", "127.0.0.3", "127.0.0.4"
 
@@ -28,7 +28,7 @@ def port_of(url: str) -> int:
     return int(url.rpartition(":")[2])
 
 
-def through(slow: SlowLink, url: str) -> str:
+def through(slow: TcpProxy, url: str) -> str:
     return f"{url.partition('://')[0]}://{slow.address}"
 
 
@@ -41,23 +41,23 @@ def resolve_to(monkeypatch: pytest.MonkeyPatch, *hosts: str, seconds: float = 0)
 
 
 @pytest.fixture
-def members(url: str, monkeypatch: pytest.MonkeyPatch) -> Iterator[list[SlowLink]]:
+def members(url: str, monkeypatch: pytest.MonkeyPatch) -> Iterator[list[TcpProxy]]:
     """Three ways to the node, which are the addresses of every name."""
     with ExitStack() as stack:
         port = port_of(url)
-        links = [stack.enter_context(SlowLink(port, host=host, port=port)) for host in HOSTS]
+        links = [stack.enter_context(TcpProxy(port, host=host, port=port)) for host in HOSTS]
         resolve_to(monkeypatch, *HOSTS)
         yield links
 
 
-def test_a_frozen_first_address_is_left(url: str, members: list[SlowLink]) -> None:
+def test_a_frozen_first_address_is_left(url: str, members: list[TcpProxy]) -> None:
     members[0].freeze()
     with Client(url.replace("127.0.0.1", "members"), timeout=60) as client:
         client.put("k")
 
 
 @pytest.mark.slow(seconds=10)
-def test_a_stream_starts_on_another_address(url: str, members: list[SlowLink]) -> None:
+def test_a_stream_starts_on_another_address(url: str, members: list[TcpProxy]) -> None:
     with Client(url.replace("127.0.0.1", "members"), timeout=60) as client:
         client.put("k")
         members[0].freeze()
@@ -66,7 +66,7 @@ def test_a_stream_starts_on_another_address(url: str, members: list[SlowLink]) -
 
 @pytest.mark.slow(seconds=30)
 def test_a_member_that_freezes_in_a_long_response_is_left(
-    url: str, members: list[SlowLink]
+    url: str, members: list[TcpProxy]
 ) -> None:
     with Client(url.replace("127.0.0.1", "members"), timeout=60) as client:
         client.put("long", bytes(1_000_000))
@@ -79,7 +79,7 @@ def test_a_member_that_freezes_in_a_long_response_is_left(
 
 
 @pytest.mark.slow(seconds=20)
-def test_a_lock_outlives_a_frozen_address(url: str, members: list[SlowLink]) -> None:
+def test_a_lock_outlives_a_frozen_address(url: str, members: list[TcpProxy]) -> None:
     lost: list[object] = []
     with (Client(url.replace("127.0.0.1", "members")) as client, Client(url) as other,
           client.lock("lock", ttl=5, on_lost=lost.append) as lock):
@@ -110,14 +110,14 @@ def test_silent_dns_is_named(url: str, monkeypatch: pytest.MonkeyPatch) -> None:
 
 def test_the_time_for_connecting_grows(url: str, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(link, "CONNECT_SECONDS", (0.02, 0.04, 30))
-    with SlowLink(port_of(url), round_trip=0.1) as slow, Client(through(slow, url), 60) as client:
+    with TcpProxy(port_of(url), round_trip=0.1) as slow, Client(through(slow, url), 60) as client:
         client.get("k")
 
 
 @pytest.mark.slow(seconds=40)
 def test_a_publish_and_a_range_outlast_missed_renewals(url: str) -> None:
     pairs = [(b"long/%05d" % number, bytes(1000)) for number in range(12_000)]
-    with SlowLink(port_of(url), 1e6) as slow, Client([through(slow, url)] * 2, 30) as client:
+    with TcpProxy(port_of(url), 1e6) as slow, Client([through(slow, url)] * 2, 30) as client:
         with client.lease(6):
             client.call(Kind.PUBLISH, messages.batch([messages.put_request(*kv) for kv in pairs]))
             assert len(client.range("long/", prefix=True).kvs) == len(pairs)
@@ -126,7 +126,7 @@ def test_a_publish_and_a_range_outlast_missed_renewals(url: str) -> None:
 
 @pytest.mark.slow(seconds=30)
 def test_many_short_messages_cross_a_slow_link_once(url: str) -> None:
-    with SlowLink(port_of(url), 1e5) as slow, Client([through(slow, url)] * 2, 30) as client:
+    with TcpProxy(port_of(url), 1e5) as slow, Client([through(slow, url)] * 2, 30) as client:
         for kind, body in ((Kind.PUT, messages.put_request("k", bytes(1000))),
                            (Kind.RANGE, messages.range_request("k"))):
             call_all(client, [(kind, body)] * 600)
@@ -139,7 +139,7 @@ def test_etcd_accepts_the_probes(tmp_path: Path, monkeypatch: pytest.MonkeyPatch
     if etcd.find("etcd") is None:
         pytest.skip(etcd.why_missing())
     monkeypatch.setattr(grpc_channel, "HEARTBEAT_SECONDS", 0.25)
-    with (etcd.Etcd(tmp_path) as server, SlowLink(server.port, 2e5) as slow,
+    with (etcd.Etcd(tmp_path) as server, TcpProxy(server.port, 2e5) as slow,
           Client(f"http://{slow.address}", 30) as client):
         client.put("k", bytes(1_000_000))
         with pytest.raises(TimeoutError):

@@ -26,8 +26,8 @@ from kvnode.follow.variables import VARIABLE_BYTES_MAX, as_variables
 from tests.support.commands import KVNODE, in_background
 from tests.support.linear import wait_until
 from tests.support.process import alive, free_ports
-from tests.support.slow_link import SlowLink
 from tests.support.styles import Target
+from tests.support.tcp_proxy import TcpProxy
 from tests.unit.pipeline.store import StoreUnderTest
 
 RENDER = "render in.j2 out --prefix /app"
@@ -216,9 +216,9 @@ def test_watching_starts_stale_survives_compaction_and_ends_at_sigterm(
         for value in "23":
             store.put({"/app/a": value, "other": ""})
             store.client.compact(store.revision)
-            with SlowLink(target.port, port=port):
+            with TcpProxy(target.port, port=port):
                 wait_text("out", f"a={value}\n")
-        with SlowLink(target.port, port=port):
+        with TcpProxy(target.port, port=port):
             store.put({"/app/a": "hang"})
             wait_until("the check runs", lambda: text_of("pid"))
             os.kill(render.pid, signal.SIGTERM)
@@ -411,7 +411,7 @@ def test_a_mirror_starts_stale_and_catches_up(
         assert (config.copy(), config.revision) == (live.copy(), live.revision)
         client.timeout = 60
         changes = config.changes(60)
-        with SlowLink(target.port, port=port):
+        with TcpProxy(target.port, port=port):
             event = next(changes)
             assert (event.type, event.kv.key, config.stale) == ("DELETE", b"/app/b", False)
             wait_until("the cache is current", lambda: b"/app/b" not in cached())

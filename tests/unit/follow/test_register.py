@@ -19,8 +19,8 @@ from kvnode.client.lease import AsyncLease
 from tests.support.commands import in_background
 from tests.support.linear import wait_until
 from tests.support.process import free_ports
-from tests.support.slow_link import SlowLink
 from tests.support.styles import Target
+from tests.support.tcp_proxy import TcpProxy
 from tests.unit.pipeline.store import StoreUnderTest
 
 ADDRESS = "10.0.0.1:80"
@@ -148,7 +148,7 @@ def test_the_entry_returns_after_an_outage(store: StoreUnderTest, target: Target
           client.register("web", ADDRESS, ttl=2, interval=0.1) as entry):
         assert not entry.registered
         for _ in range(2):
-            with SlowLink(target.port, port=port):
+            with TcpProxy(target.port, port=port):
                 wait_until("it is registered", lambda: entry.registered and lease_of(store))
             wait_until("the lease has expired", lambda: not lease_of(store))
             wait_until("it knows", lambda: not entry.registered)
@@ -158,7 +158,7 @@ def test_the_entry_returns_after_an_outage(store: StoreUnderTest, target: Target
 def test_closing_does_not_wait_out_a_long_outage(store: StoreUnderTest, target: Target) -> None:
     (port,) = free_ports(1)
     with Client(f"{target.scheme}://127.0.0.1:{port}", timeout=3600) as client:
-        with SlowLink(target.port, port=port):
+        with TcpProxy(target.port, port=port):
             entry = client.register("web", ADDRESS, ttl=2, interval=3600)
         wait_until("it knows", lambda: not entry.registered)
         entry.close()

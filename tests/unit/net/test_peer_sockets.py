@@ -28,7 +28,7 @@ from kvnode.net.resolver import Answer
 from tests.support.linear import wait_until
 from tests.support.peer_frames import CLUSTER, FIRST_START, SECONDS_MAX, send, wait
 from tests.support.process import free_ports
-from tests.support.slow_link import SlowLink
+from tests.support.tcp_proxy import TcpProxy
 
 Pair = tuple[PeerSockets, PeerSockets, dict[int, list[str]]]
 
@@ -100,7 +100,7 @@ def test_a_frame_may_take_longer_than_the_timer_for_dead_peers(
     with (
         closing(PeerSockets(CLUSTER, 1, FIRST_START, ())) as one,
         closing(PeerSockets(CLUSTER, 2, FIRST_START, [f"http://127.0.0.1:{port}"])) as two,
-        SlowLink(port, 4_000_000) as link,
+        TcpProxy(port, 4_000_000) as link,
     ):
         one.set_members({2: [f"http://{link.address}"]})
         send(one, 2, bytes(6_000_000))

@@ -5,8 +5,6 @@ from __future__ import annotations
 import logging
 import os
 import select
-import socket
-import threading
 import time
 from collections.abc import Iterator
 
@@ -23,54 +21,29 @@ from kvnode.raft import types
 from kvnode.server.consensus.entry_path import BULK
 from tests.support.peer_frames import CLUSTER, FIRST_START, SECONDS_MAX, send, wait
 from tests.support.process import free_ports, memory
+from tests.support.tcp_proxy import Flow, TcpProxy
+from tests.support.waiting import async_wait_until
 
 MIB = 1 << 20
 BUDGET = 256 * 1024
 
 
-class StallingProxy:
-    """A TCP proxy that stalls each connection after BUDGET bytes until `open` is called."""
+class StallingProxy(TcpProxy):
+    """Stalls each connection after BUDGET bytes, until `stalls` is false."""
 
-    def __init__(self, target: int) -> None:
-        self.target = target
-        self.opened = threading.Event()
-        self.listener = socket.create_server(("127.0.0.1", 0))
-        self.port = self.listener.getsockname()[1]
-        self.sockets: list[socket.socket] = []
-        self.stuck = 0
-        threading.Thread(target=self.accept, daemon=True).start()
+    stalls = True
+    stuck = 0
 
-    def accept(self) -> None:
-        try:
-            while True:
-                front, _ = self.listener.accept()
-                back = socket.create_connection(("127.0.0.1", self.target))
-                self.sockets += (front, back)
-                for one, other, budget in ((front, back, BUDGET), (back, front, 1 << 60)):
-                    threading.Thread(target=self.pump, args=(one, other, budget),
-                                     daemon=True).start()
-        except OSError:
-            pass
-
-    def pump(self, one: socket.socket, other: socket.socket, budget: int) -> None:
-        try:
-            while data := one.recv(min(budget, 65536) or 1):
-                if len(data) > budget:
-                    self.stuck += 1
-                    self.opened.wait()
-                    budget = 1 << 60
-                other.sendall(data)
-                budget -= len(data)
-        except OSError:
-            pass
-
-    def open(self) -> None:
-        self.opened.set()
-
-    def close(self) -> None:
-        self.opened.set()
-        for sock in (self.listener, *self.sockets):
-            sock.close()
+    async def forward(self, flow: Flow) -> None:
+        passed = 0
+        while passed < BUDGET:
+            if not (data := await flow.read()):
+                return
+            await flow.write(data)
+            passed += len(data)
+        self.stuck += 1
+        await async_wait_until(lambda: not self.stalls)
+        await super().forward(flow)
 
 
 @pytest.fixture
@@ -78,13 +51,12 @@ def proxied() -> Iterator[tuple[PeerSockets, PeerSockets, StallingProxy]]:
     ports = free_ports(2)
     urls = {m: [f"http://127.0.0.1:{p}"] for m, p in zip((1, 2), ports, strict=True)}
     one, two = (PeerSockets(CLUSTER, m, FIRST_START, urls[m]) for m in (1, 2))
-    proxy = StallingProxy(ports[1])
-    one.set_members({2: [f"http://127.0.0.1:{proxy.port}"]})
-    two.set_members(urls)
-    yield one, two, proxy
-    one.close()
-    two.close()
-    proxy.close()
+    with StallingProxy(ports[1]) as proxy:
+        one.set_members({2: [f"http://{proxy.address}"]})
+        two.set_members(urls)
+        yield one, two, proxy
+        one.close()
+        two.close()
 
 
 def test_heartbeats_bypass_a_stalled_bulk_path(
@@ -101,7 +73,7 @@ def test_heartbeats_bypass_a_stalled_bulk_path(
         send(one, 2, beat, urgent=True)
         assert [got.payload for got in wait(two)] == [beat]
     assert proxy.stuck == 1, "only the bulk path should be stalled"
-    proxy.open()
+    proxy.stalls = False
     assert [len(got.payload) for got in wait(two, 9)] == [len(entry)] + [len(chunk)] * 8
 
 

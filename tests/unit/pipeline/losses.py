@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import threading
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
@@ -13,7 +14,7 @@ from typing import Any
 from unittest.mock import patch
 
 from kvnode import Client, RequestError, UnavailableError, UncertainError
-from tests.support.relay import Relay
+from tests.support.tcp_proxy import Flow, TcpProxy
 from tests.unit.pipeline.store import StoreUnderTest
 
 WAIT_SECONDS = 60
@@ -36,20 +37,19 @@ class Loss:
     number: int = 1
 
 
-class _DroppingRelay(Relay):
-    """Holds back one direction until `released` is set, and then drops it with its connection."""
+class _DroppingProxy(TcpProxy):
+    """Drops one direction of each connection that is used while `drops` is set."""
 
-    def __init__(self, port: int) -> None:
-        self.drops = ""     # "request" or "response"
-        self.dropped, self.released = threading.Event(), threading.Event()
-        super().__init__(port)
+    drops = ""      # "request" or "response"
+    has_dropped = False
 
-    def _lets_through(self, data: bytes, from_client: bool) -> bool:
-        if self.released.is_set() or self.drops != ("request" if from_client else "response"):
-            return True
-        self.dropped.set()
-        self.released.wait(WAIT_SECONDS)
-        return False
+    async def forward(self, flow: Flow) -> None:
+        direction = "request" if flow.lane is self.up else "response"
+        while data := await flow.read():
+            if self.drops == direction:
+                self.has_dropped = True
+                await asyncio.Future()      # waits until the connection is cut
+            await flow.write(data)
 
 
 @contextmanager
@@ -62,10 +62,10 @@ def losing(store: StoreUnderTest, loss: Loss, method: str = "") -> Iterator[str]
     def go_on(client: Client) -> None:
         loss.meanwhile(store.client)
         if loss.member:
-            relay.refuses = True
+            proxy.refuses = True
             client.timeout = 0.05
-        relay.released.set()
-        relay.cut()
+        proxy.drops = ""
+        proxy.cut()
 
     def write(client: Client, *args: Any, **options: Any) -> Any:
         with one_at_a_time:
@@ -84,20 +84,20 @@ def losing(store: StoreUnderTest, loss: Loss, method: str = "") -> Iterator[str]
             client.delete("none")       # opens the native session
             with store.client.watch("", prefix=True) as watch, ThreadPoolExecutor() as pool:
                 watch_from = watch.revision
-                relay.drops = loss.what
+                proxy.drops = loss.what
                 # Only the native protocol resends, and so has to wait for its timeout.
                 seconds = 0.3 if loss.member and store.url.startswith("tcp") else WAIT_SECONDS
                 sent = pool.submit(send, client, *args, **options, timeout=seconds)
                 while not sent.done() and watch.revision == watch_from and not (
-                        loss.what == "request" and relay.dropped.is_set()):
+                        loss.what == "request" and proxy.has_dropped):
                     with suppress(TimeoutError):
                         watch.take(0.005)
                 go_on(client)
                 return sent.result()
 
     scheme, _, port = store.url.split(":")
-    with _DroppingRelay(int(port)) as relay, patch.object(Client, method, write):
-        yield f"{scheme}://{relay.address}"
+    with _DroppingProxy(int(port)) as proxy, patch.object(Client, method, write):
+        yield f"{scheme}://{proxy.address}"
     for arrive in late:
         with suppress(RequestError):
             arrive()

@@ -37,7 +37,7 @@ from tests.support.etcd import Etcd, find, why_missing
 from tests.support.linear import wait_until
 from tests.support.peer_frames import CLUSTER, FIRST_START, SECONDS_MAX, send, wait
 from tests.support.process import free_ports, memory
-from tests.support.relay import Relay
+from tests.support.tcp_proxy import Flow, TcpProxy
 
 GREETING = b"\xff" + bytes(8) + b"\x7f"     # the first bytes of ZeroMQ's protocol
 
@@ -213,30 +213,18 @@ def test_stalled_handshakes_do_not_block_members(ca: Authority, nets: Nets) -> N
         assert memory([os.getpid()]).rss - before < 64 << 20
 
 
-def test_traffic_is_encrypted(
-    ca: Authority, nets: Nets, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """A relay between the members records all traffic."""
+def test_traffic_is_encrypted(ca: Authority, nets: Nets) -> None:
+    """A proxy between the members records all traffic."""
     wire = bytearray()
-    pass_on = Relay._pass_on
 
-    class Tap:
-        """A socket wrapper that records the bytes it receives."""
+    class Tap(TcpProxy):
+        async def forward(self, flow: Flow) -> None:
+            while data := await flow.read():
+                wire.extend(data)
+                await flow.write(data)
 
-        def __init__(self, sock: socket.socket) -> None:
-            self.sock = sock
-
-        def recv(self, size: int) -> bytes:
-            data = self.sock.recv(size)
-            wire.extend(data)
-            return data
-
-        def shutdown(self, how: int) -> None:
-            self.sock.shutdown(how)
-
-    monkeypatch.setattr(Relay, "_pass_on", lambda self, a, *more: pass_on(self, Tap(a), *more))  # type: ignore[arg-type]
     secret = b"/registry/secrets/" + bytes(range(65, 91))
-    with Relay(nets.port(2)) as tap:
+    with Tap(nets.port(2)) as tap:
         flags = ca.peer_flags()
         one, two = nets.start(1, *flags), nets.start(2, *flags)
         one.set_members({2: [f"https://{tap.address}"]})

@@ -1,4 +1,4 @@
-"""Checks the slow link itself, because other tests prove nothing if it is fast."""
+"""Checks the proxy itself, because other tests prove nothing if its faults have no effect."""
 
 from __future__ import annotations
 
@@ -10,17 +10,17 @@ from collections.abc import Iterator
 
 import pytest
 
-from tests.support.slow_link import SlowLink
+from tests.support.tcp_proxy import TcpProxy
 
 
 @contextlib.contextmanager
 def linked(
     rate: float, round_trip: float
-) -> Iterator[tuple[SlowLink, socket.socket, socket.socket]]:
+) -> Iterator[tuple[TcpProxy, socket.socket, socket.socket]]:
     """Yields a link and both ends of a connection through it."""
     with (
         socket.create_server(("127.0.0.1", 0)) as server,
-        SlowLink(server.getsockname()[1], rate, round_trip) as link,
+        TcpProxy(server.getsockname()[1], rate, round_trip) as link,
         socket.create_connection(("127.0.0.1", link.port)) as near, server.accept()[0] as far,
     ):
         yield link, near, far
@@ -48,3 +48,11 @@ def test_a_frozen_link_keeps_its_bytes() -> None:
         link.thaw()
         far.settimeout(30)
         assert far.recv(1) == b"x"
+
+
+def test_cut_and_refused_connections_are_closed() -> None:
+    with linked(rate=1e6, round_trip=0) as (link, near, far):
+        link.refuses = True
+        link.cut()
+        with socket.create_connection(("127.0.0.1", link.port)) as refused:
+            assert near.recv(1) == far.recv(1) == refused.recv(1) == b""
