@@ -30,8 +30,8 @@ from kvnode.proto import rpc_pb2
 from tests.deploy.kubernetes import SECONDS_MAX, ApiServer, run
 from tests.deploy.programs import program
 from tests.support.etcd import Etcd
-from tests.support.linear import wait_until
 from tests.support.process import Server
+from tests.support.waiting import wait_until
 
 NODES, DEPLOYMENTS, REPLICAS = 20, 10, 10
 SETTLE_SECONDS, RECORD_SECONDS = 90, 600
@@ -298,7 +298,7 @@ def main() -> None:
         api.argv += ["--endpoint-reconciler-type=lease", "--advertise-address=192.0.2.1"]
         stack.callback(api.kill)
         api.start(SECONDS_MAX)
-        wait_until("the API server is ready", api.is_ready, SECONDS_MAX)
+        wait_until(api.is_ready, "the API server is ready", SECONDS_MAX)
         for name in ("kube-controller-manager", "kube-scheduler"):
             server = Server([str(program(name)), f"--kubeconfig={api.kubeconfig}",
                              "--secure-port=0"], lambda line: "acquired lease" in line)

@@ -26,7 +26,6 @@ import pytest
 from tests.support.authority import Authority
 from tests.support.etcd import _is_ready as is_ready
 from tests.support.etcd import find
-from tests.support.linear import wait_until
 from tests.support.manifests import (
     CHART_DOMAIN,
     CHART_PASSWORD,
@@ -49,6 +48,7 @@ from tests.support.manifests import (
 )
 from tests.support.netns import Net, run
 from tests.support.process import Server
+from tests.support.waiting import wait_until
 
 SECONDS_MAX = 60.0
 
@@ -129,7 +129,7 @@ class Site:
             listed = [line.split(", ") for line in self.ctl("member", "list", *login).splitlines()]
             return [(status, learner) for _, status, *_, learner in listed]
 
-        wait_until("three voters", lambda: states() == 3 * [("started", "false")], SECONDS_MAX)
+        wait_until(lambda: states() == 3 * [("started", "false")], "three voters", SECONDS_MAX)
         self.ctl("put", "a", "1", *login)
         for machine in self.machines:
             endpoint = f"--endpoints=https://{machine.address}:2379"
@@ -269,8 +269,8 @@ def test_chart(site: Site) -> None:
     site.ctl("user", "grant-role", "root", "root", machine=first)
     site.ctl("auth", "enable", machine=first)
     for machine in others:
-        wait_until("authentication", lambda: "Authentication Status: true" in site.ctl(
-            "auth", "status", machine=machine))     # noqa: B023
+        wait_until(lambda: "Authentication Status: true" in site.ctl(
+            "auth", "status", machine=machine), "authentication")     # noqa: B023
     # This is how the scripts find the processes to stop.
     found = run("pgrep", "-f", "^etcd").split()
     assert sorted(map(int, found)) == sorted(member.pid for member in site.running.values())

@@ -26,9 +26,9 @@ from tests.cluster.stale_reads import Reader
 from tests.support.authority import Authority
 from tests.support.catch_up import received
 from tests.support.cluster import Cluster
-from tests.support.linear import wait_until
 from tests.support.netns import Net, shared_net
 from tests.support.node import Node
+from tests.support.waiting import wait_until
 
 FLAGS = ("--flush-interval", "200ms")
 ROUNDS = 15
@@ -74,7 +74,7 @@ def run_partitions(name: str, net: Net, make: Callable[[], Cluster]) -> None:
             net.partition([alone], rest)
             if turn == 3:
                 net.hide(alone)
-            wait_until("a leader on the larger side", lambda: leads(made, rest))  # noqa: B023
+            wait_until(lambda: leads(made, rest), "a leader on the larger side")  # noqa: B023
             made.hold()
             made.wait_ops()
             net.restore()
@@ -110,7 +110,7 @@ def test_five_members_are_partitioned(net: Net, tmp_path: Path) -> None:
             few = [leader, (leader + 1) % 5]
             many = [m for m in range(5) if m not in few]
             net.partition(few, many)
-            wait_until("a leader on the larger side", lambda: leads(made, many))  # noqa: B023
+            wait_until(lambda: leads(made, many), "a leader on the larger side")  # noqa: B023
             made.hold()
             made.wait_ops()
             net.restore()
@@ -156,7 +156,7 @@ def test_an_isolated_leader_serves_no_stale_reads(net: Net, tmp_path: Path) -> N
                 net.partition([alone], rest)
                 if role is not None:
                     asleep.enter_context(made.stopped(leader, role))
-                wait_until("another leader", lambda: leads(made, rest))  # noqa: B023
+                wait_until(lambda: leads(made, rest), "another leader")  # noqa: B023
                 made.wait_ops(60)
                 reader.ask()
             made.hold(1)   # resumed, but still isolated
@@ -172,17 +172,17 @@ def test_learner_is_cut_off_during_a_snapshot_transfer(net: Net, tmp_path: Path)
     """It is cut off from all members until the transfer times out, then only from the leader."""
     made = throttled_cluster(tmp_path, net.hosts[:4])
     with joining(made) as (late, ident):
-        wait_until("a chunk", next_chunk(late))
+        wait_until(next_chunk(late), "a chunk")
         net.partition([3], [0, 1, 2])
         before = received(late)
         deadline = time.monotonic() + SILENCE_SECONDS + 2
-        wait_until("the transfer timeout", lambda: time.monotonic() > deadline)
+        wait_until(lambda: time.monotonic() > deadline, "the transfer timeout")
         assert received(late) - before < STEP and learner(made.leader(), ident)
         net.restore()
-        wait_until("a chunk", next_chunk(late))
+        wait_until(next_chunk(late), "a chunk")
         net.partition([3], [made.nodes.index(made.leader())])
         deadline = time.monotonic() + LONG_SECONDS
-        wait_until("the end of the partition", lambda: time.monotonic() > deadline)
+        wait_until(lambda: time.monotonic() > deadline, "the end of the partition")
         assert learner(made.leader(), ident)
         net.restore()
 
@@ -197,7 +197,7 @@ def test_leader_without_a_quorum_returns_errors(net: Net, tmp_path: Path) -> Non
         others = [m for m in range(3) if m != alone]
         net.partition([alone], others)
         made.faults += 4
-        wait_until("a leader on the larger side", lambda: leads(made, others))
+        wait_until(lambda: leads(made, others), "a leader on the larger side")
         made.wait_ops()
         delays = []
         with grpc.insecure_channel(leader.address) as channel:

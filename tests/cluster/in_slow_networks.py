@@ -20,12 +20,12 @@ from kvnode.client.client import Client
 from tests.support.authority import Authority
 from tests.support.catch_up import fill, generation, short_log_cluster
 from tests.support.cluster import Cluster, MemberNode, checked, serving
-from tests.support.linear import wait_until
 from tests.support.membership import add
 from tests.support.name_server import NameServer
 from tests.support.netns import FAST, Net, shared_net
 from tests.support.node import Node
 from tests.support.switch import Speed
+from tests.support.waiting import wait_until
 
 MB = 1_000_000
 ONCE = 1.2          # times the data: this leaves room for keys and headers
@@ -133,7 +133,7 @@ def test_catching_up_from_a_snapshot(net: Net, tmp_path: Path) -> None:
         net.shape(Speed(2, 80))
         with sent_once(net, cluster, 1000 * 4096, leader):
             late.begin()
-            wait_until("the snapshot", lambda: generation(late) > 1, TIMEOUT)
+            wait_until(lambda: generation(late) > 1, "the snapshot", TIMEOUT)
 
 
 def named(net: Net, path: Path, scheme: str) -> Cluster:

@@ -18,11 +18,11 @@ from tests.support.catch_up import (
     left_over,
     received,
     short_log_cluster,
-    wait_until,
 )
 from tests.support.cluster import Cluster, MemberNode
 from tests.support.membership import add, members, voter
 from tests.support.node import Node
+from tests.support.waiting import wait_until
 
 RATE = 1 << 20
 FILLED = 1500              # entries of 4 KB, which take a few seconds at RATE

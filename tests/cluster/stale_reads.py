@@ -11,8 +11,9 @@ import grpc
 from kvnode.client.messages import range_request
 from kvnode.proto import rpc_pb2 as rpcpb
 from tests.cluster.nemesis import Trial
-from tests.support.linear import KEYS, OK, OPTIONS, blank, shown, wait_until
+from tests.support.linear import KEYS, OK, OPTIONS, blank, shown
 from tests.support.node import Node
+from tests.support.waiting import wait_until
 
 ANSWER_SECONDS = 20
 
@@ -47,7 +48,7 @@ class Reader:
             if future.exception() is not None:
                 continue
             answer = rpcpb.RangeResponse.FromString(future.result())
-            wait_until("the callback", lambda: "return" in note)  # noqa: B023
+            wait_until(lambda: "return" in note, "the callback")  # noqa: B023
             note |= {"result": OK, "revision": answer.header.revision, "shown": True,
                      "found": shown(answer.kvs)}
             self.history.lines.append(note)

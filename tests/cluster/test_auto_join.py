@@ -14,9 +14,10 @@ from kvnode.base import failpoint
 from kvnode.client.client import Client
 from kvnode.proto.rpc_pb2 import StatusRequest, StatusResponse
 from tests.support.cluster import Cluster, MemberNode, serving
-from tests.support.membership import call, members, voter, wait
+from tests.support.membership import call, members, voter
 from tests.support.node import CLI, Node
 from tests.support.process import free_ports
+from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.slow(seconds=60)
 
@@ -45,9 +46,9 @@ def set_flag(node: Node, flag: str, value: str) -> None:
 
 
 def wait_votes(cluster: Cluster, node: Node) -> None:
-    wait(lambda: node.ready_seconds > 0)
+    wait_until(lambda: node.ready_seconds > 0)
     member = call(node, "Maintenance/Status", StatusRequest(), StatusResponse).header.member_id
-    wait(lambda: voter(cluster.leader(), member))
+    wait_until(lambda: voter(cluster.leader(), member))
 
 
 def ids(node: Node) -> set[int]:

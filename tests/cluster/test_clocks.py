@@ -23,8 +23,8 @@ from kvnode.proto.kvnodepb_pb2 import RevisionAtRequest
 from tests.cluster.nemesis import Trial, trial
 from tests.support.cluster import Cluster, serving
 from tests.support.corruption import page
-from tests.support.linear import wait_until
 from tests.support.users import Server
+from tests.support.waiting import wait_until
 
 LIBRARY = Path(f"/usr/lib/{platform.machine()}-linux-gnu/faketime/libfaketimeMT.so.1")
 HOUR = 3600
@@ -101,7 +101,7 @@ def test_wall_clocks_jump(tmp_path: Path) -> None:
             for turn, seconds in enumerate((HOUR, -HOUR, 600, -600, 24 * HOUR, 0)):
                 shift_clock(made, clocks, turn, seconds)
                 made.wait_ops(150)
-            wait_until("the short lease's expiry", lambda: client.time_to_live(short).ttl < 0)
+            wait_until(lambda: client.time_to_live(short).ttl < 0, "the short lease's expiry")
             assert client.time_to_live(long).ttl > 400
             keeper.ending.set()
             keeper.join(30)
@@ -123,7 +123,7 @@ def test_members_report_a_wrong_clock(tmp_path: Path) -> None:
     with serving(cluster):
         for hours, expected in ((-1, [[1, 1], [0, 1], [0, 1]]), (0, [[0, 0]] * 3)):
             clocks.jump(0, hours * HOUR)
-            wait_until("the skews", lambda expected=expected: skews() == expected)
+            wait_until(lambda expected=expected: skews() == expected, "the skews")
 
 
 @pytest.mark.slow(seconds=15)

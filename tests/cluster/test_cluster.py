@@ -19,6 +19,7 @@ from tests.faults.history import Writers
 from tests.support.cluster import Cluster, serving
 from tests.support.node import Node
 from tests.support.outcomes import start
+from tests.support.waiting import wait_until
 
 FAILOVER_SECONDS_MAX = 10.0   # the goal is under 2 s, but a busy machine takes longer
 ROLES = ("gateway", "consensus", "applier")
@@ -207,10 +208,7 @@ def test_leases_are_renewed_through_any_member_and_expire_on_all(
         for client in alive:
             assert client.keep_alive(leases[0]).ttl == 3
         time.sleep(0.3)
-    until = time.monotonic() + 30
-    while len(alive[0].leases().leases) > 1:
-        assert time.monotonic() < until
-        time.sleep(0.1)
+    wait_until(lambda: len(alive[0].leases().leases) <= 1)
     assert [found.id for found in alive[1].leases().leases] == leases[:1]
     assert alive[1].get(b"leased/%d" % leases[1]) is None
     assert alive[0].get(b"leased/%d" % leases[0]) is not None

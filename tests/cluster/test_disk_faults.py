@@ -19,8 +19,9 @@ from tests.cluster.nemesis import TOTALS, Trial, trial
 from tests.faults.cut_disk import CutDisk, available
 from tests.faults.disk_faults import Injector, fill, small_disk, why_not
 from tests.support.cluster import Cluster, serving
-from tests.support.linear import OK, wait_until
+from tests.support.linear import OK
 from tests.support.node import Node
+from tests.support.waiting import wait_until
 
 FLAGS = ("--flush-interval", "200ms", "--wal-segment-bytes", "1MiB")
 MIB = 1 << 20
@@ -72,7 +73,7 @@ def test_a_member_whose_log_fails(tmp_path: Path, as_leader: bool) -> None:
         pid = node.process_ids()["consensus"]
         injector = Injector(pid, paths, "fdatasync", "EIO", tmp_path / "strace.log")
         try:
-            wait_until("the member's exit", lambda: exited(node))
+            wait_until(lambda: exited(node), "the member's exit")
         finally:
             injector.close()
         assert "The node must stop: check the disk" in "\n".join(node.tail)
@@ -124,13 +125,13 @@ def test_leader_whose_disk_hangs_steps_down(tmp_path: Path) -> None:
                 subprocess.run(["fsfreeze", "-f", str(disk.path)], check=True)
                 try:
                     others = [n for n in made.cluster.nodes if n is not node]
-                    wait_until("another leader", lambda: made.leads(others))  # noqa: B023
+                    wait_until(lambda: made.leads(others), "another leader")  # noqa: B023
                     made.wait_ops()
                     made.hold()
                 finally:
                     subprocess.run(["fsfreeze", "-u", str(disk.path)], check=True)
                 # Consensus may have been blocked in a sync until now.
-                wait_until("the leader change", lambda: not made.leads([node]))
+                wait_until(lambda: not made.leads([node]), "the leader change")
                 made.wait_ops()
     finally:
         disk.close()
@@ -185,7 +186,7 @@ def test_a_member_whose_disk_hangs_answers_its_clients(tmp_path: Path, as_leader
                 with grpc.insecure_channel(made.leader().address) as channel:
                     move = rpcpb.MoveLeaderRequest(targetID=wanted)
                     assert ask(channel, "Maintenance/MoveLeader", move) == "ok"
-                wait_until("the wanted leader", lambda: (made.leader() is node) == as_leader)
+                wait_until(lambda: (made.leader() is node) == as_leader, "the wanted leader")
             put = rpcpb.PutRequest(key=b"k", value=b"v")
             with (
                 grpc.insecure_channel(node.address) as mine,
@@ -197,7 +198,7 @@ def test_a_member_whose_disk_hangs_answers_its_clients(tmp_path: Path, as_leader
                 assert ask(mine, "KV/Range", rpcpb.RangeRequest(key=b"k")) == "ok"
                 subprocess.run(["fsfreeze", "-f", str(disk.path)], check=True)
                 try:
-                    wait_until("a write by the others", lambda: ask(other, "KV/Put", put) == "ok")
+                    wait_until(lambda: ask(other, "KV/Put", put) == "ok", "a write by the others")
                     results = ask_all(mine, node.address)
                     assert ask(other, "KV/Put", put) == "ok"
                 finally:
@@ -217,9 +218,8 @@ def test_a_member_whose_disk_hangs_answers_its_clients(tmp_path: Path, as_leader
                 assert results["range"][0] in ("ok", TIMED_OUT, "etcdserver: no leader"), results
                 assert results["health"][0] in ("200", "503"), results
                 # Consensus may have been blocked in a sync until now.
-                wait_until(
-                    "the leader change", lambda: not as_leader or made.leader() is not node)
-                wait_until("a successful write", lambda: ask(mine, "KV/Put", put) == "ok")
+                wait_until(lambda: not as_leader or made.leader() is not node, "the leader change")
+                wait_until(lambda: ask(mine, "KV/Put", put) == "ok", "a successful write")
     finally:
         disk.close()
 

@@ -16,9 +16,9 @@ from tests.faults.disk_faults import fill, small_disk, why_not
 from tests.support.cluster import Cluster, serving
 from tests.support.corruption import page
 from tests.support.full_disk import health, put_until_full
-from tests.support.linear import wait_until
 from tests.support.node import Node
 from tests.support.node_storage import metric
+from tests.support.waiting import wait_until
 
 FULL = "NOSPACE: the disk is full"
 
@@ -39,7 +39,7 @@ def cluster(tmp_path: Path) -> Iterator[Cluster]:
 
 
 def assert_refuses(node: Node, reason: str) -> None:
-    wait_until("the report", lambda: health(node) == reason)
+    wait_until(lambda: health(node) == reason, "the report")
     assert metric(node, "kvnode_disk_full") == (reason == FULL)
     assert page(node, "/livez").startswith("200")
     with Client(f"http://{node.address}") as client, pytest.raises(RequestError) as refused:
@@ -48,7 +48,7 @@ def assert_refuses(node: Node, reason: str) -> None:
 
 
 def assert_recovers(cluster: Cluster) -> None:
-    wait_until("the all-clear", lambda: not any(map(health, cluster.nodes)))
+    wait_until(lambda: not any(map(health, cluster.nodes)), "the all-clear")
     for node in cluster.nodes:
         with Client(f"http://{node.address}", timeout=60) as client:
             client.put(b"accepted")

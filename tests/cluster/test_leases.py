@@ -11,7 +11,7 @@ import signal
 import subprocess
 import threading
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from pathlib import Path
 
 import grpc
@@ -27,6 +27,7 @@ from tests.support.etcd import find, why_missing
 from tests.support.node import Node
 from tests.support.outcomes import start
 from tests.support.process import send_signal
+from tests.support.waiting import wait_until
 
 FLAGS = ("--flush-interval", "200ms")
 WAIT_SECONDS_MAX = 240.0
@@ -37,15 +38,6 @@ def cluster(tmp_path: Path) -> Iterator[Cluster]:
     env = {"KVNODE_TEST_LEASE_CHECKPOINT_SECONDS": "1"}
     with serving(Cluster(tmp_path, 3, *FLAGS, env=env)) as made:
         yield made
-
-
-def until(done: Callable[[], bool]) -> float:
-    """Polls until the condition holds and returns the elapsed seconds."""
-    began = time.monotonic()
-    while not done():
-        assert time.monotonic() - began < WAIT_SECONDS_MAX
-        time.sleep(0.05)
-    return time.monotonic() - began
 
 
 class Keeper(threading.Thread):
@@ -122,15 +114,12 @@ def test_a_thousand_leases_outlive_the_leader_and_end_without_keep_alives(
         keepers.append(Keeper(ports, grant_all(node, 333, ttl), ttl / 4))
         keepers[-1].sent = granting     # the first lease has been running since then
         keepers[-1].start()
-    until(lambda: all(keeper.rounds for keeper in keepers))
+    wait_until(lambda: all(keeper.rounds for keeper in keepers))
     leader.kill()
     before = [keeper.rounds for keeper in keepers]
-    failed_over = until(
-        lambda: all(k.rounds > b for k, b in zip(keepers, before, strict=True))
-    )
+    wait_until(lambda: all(k.rounds > b for k, b in zip(keepers, before, strict=True)))
     # Wait long enough that any lease that was not renewed would have expired.
-    began = time.monotonic()
-    until(lambda: time.monotonic() - began > ttl + 2)
+    time.sleep(ttl + 2)
     there = [listed(node) for node in followers]
     for keeper in keepers:
         keeper.ending.set()
@@ -142,9 +131,7 @@ def test_a_thousand_leases_outlive_the_leader_and_end_without_keep_alives(
         if keeper.gap < ttl:
             assert not keeper.lost and all(set(keeper.leases) <= found for found in there)
     assert any(keeper.broken for keeper in keepers)
-    ended = until(lambda: not listed(followers[0]))
-    print(f"\n999 leases of {ttl} s, leader killed: kept alive again after {failed_over:.2f} s; "
-          f"all expired {ended:.2f} s after the last keep-alive")
+    wait_until(lambda: not listed(followers[0]))
     leader.start()
 
 
@@ -167,14 +154,12 @@ def test_a_deposed_leader_renews_nothing(cluster: Cluster) -> None:
                 start(waiting, Kind.LEASE_KEEP_ALIVE, encode_lease(lease, False))
                 for lease in leases
             ]
-            took = until(lambda: not client.leases().leases)
+            wait_until(lambda: not client.leases().leases)
         finally:
             os.kill(pid, signal.SIGCONT)
         times = []
         for pending in asked:
             times.append(KeepAliveResult.decode(pending.result()).ttl)
-        print(f"\n20 leases of 2 s expired {took:.2f} s after the leader was suspended; "
-              f"{sum(t > 0 for t in times)} queued keep-alives returned a TTL")
         assert times == [0] * len(leases)
         assert not client.leases().leases and not waiting.leases().leases
 
@@ -188,7 +173,7 @@ def test_new_leader_preserves_the_remaining_ttl(cluster: Cluster) -> None:
     other = next(node for node in cluster.nodes if node is not leader)
     with Client(other.endpoint, timeout=WAIT_SECONDS_MAX) as client:
         lease = client.grant(granted).id
-        until(lambda: granted - 5 >= client.time_to_live(lease).ttl)
+        wait_until(lambda: granted - 5 >= client.time_to_live(lease).ttl)
         before, asked = client.time_to_live(lease).ttl, time.monotonic()
         leader.kill()
         after = client.time_to_live(lease).ttl
@@ -229,7 +214,7 @@ def test_a_hundred_thousand_leases_are_kept_alive_through_the_leaders_death(
         print(f"\n{figures}")
         left = next(node for node in made.nodes if node is not leader)
         assert figures["lost"] == 0 and figures["left"] == 100_000 and figures["broken"] > 0
-        print(f"all expired {until(lambda: not listed(left)):.1f} s after the last keep-alive")
+        wait_until(lambda: not listed(left), "all leases expire", WAIT_SECONDS_MAX, pause=1)
         leader.start()
         made.settle()
         made.stop()

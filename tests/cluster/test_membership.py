@@ -17,8 +17,9 @@ from tests.faults.history import Writers
 from tests.support.cluster import Cluster
 from tests.support.corruption import page
 from tests.support.etcd import find, why_missing
-from tests.support.membership import add, call, members, remove, votes, wait
+from tests.support.membership import add, call, members, remove, votes
 from tests.support.node import Node
+from tests.support.waiting import wait_until
 
 FLAGS = ("--flush-interval", "200ms")
 
@@ -64,8 +65,8 @@ def test_one_member_grows_to_three_and_shrinks_again(make: Callable[..., Cluster
         assert not answer.member.isLearner and not answer.member.name
         assert answer.member.ID in {m.ID for m in answer.members}
         joining.start()
-        wait(lambda name=name: votes(first, name))
-        wait(lambda joining=joining: not cluster.status(joining).isLearner)
+        wait_until(lambda name=name: votes(first, name))
+        wait_until(lambda joining=joining: not cluster.status(joining).isLearner)
     rows = members(cluster.nodes[2])
     assert [m.name for m in sorted(rows, key=lambda m: m.name)] == ["n0", "n1", "n2"]
     for row, node in zip(sorted(rows, key=lambda m: m.name), cluster.nodes, strict=True):
@@ -77,7 +78,7 @@ def test_one_member_grows_to_three_and_shrinks_again(make: Callable[..., Cluster
     # Remove the founding member while it is the leader. The others continue without it.
     ids = {m.name: m.ID for m in rows}
     remove(cluster.nodes[1], ids["n0"])
-    wait(lambda: not first.running())
+    wait_until(lambda: not first.running())
     assert "permanently removed from the cluster" in "\n".join(first.tail)
     gone = cluster.nodes.pop(0)
     with Client(cluster.nodes[0].endpoint, timeout=20) as client:
@@ -109,7 +110,7 @@ def test_learner_replicates_and_serves_only_permitted_requests(
         grpc.StatusCode.FAILED_PRECONDITION, "etcdserver: too many learner members in cluster")
     joining.start()
     key = rpcpb.RangeRequest(key=b"k", serializable=True)
-    wait(lambda: call(joining, "KV/Range", key, rpcpb.RangeResponse).count == 1)
+    wait_until(lambda: call(joining, "KV/Range", key, rpcpb.RangeResponse).count == 1)
     error = (grpc.StatusCode.FAILED_PRECONDITION, "etcdserver: rpc not supported for learner")
     assert refused(joining, "KV/Range", rpcpb.RangeRequest(key=b"k")) == error
     assert refused(joining, "KV/Put", rpcpb.PutRequest(key=b"k")) == error
@@ -121,12 +122,12 @@ def test_learner_replicates_and_serves_only_permitted_requests(
         "[+]linearizable_read ok", "[-]non_learner failed: not supported for learner"]
     assert refused(first, "Maintenance/MoveLeader", rpcpb.MoveLeaderRequest(targetID=member)) == (
         grpc.StatusCode.FAILED_PRECONDITION, "etcdserver: bad leader transferee")
-    wait(lambda: any(member == m.ID and m.name == "n1" for m in members(first)))
+    wait_until(lambda: any(member == m.ID and m.name == "n1" for m in members(first)))
     rows = call(first, "Cluster/MemberPromote", promote, rpcpb.MemberPromoteResponse).members
     assert not any(m.isLearner for m in rows)
     assert refused(first, "Cluster/MemberPromote", promote) == (
         grpc.StatusCode.FAILED_PRECONDITION, "etcdserver: can only promote a learner member")
-    wait(lambda: not cluster.status(joining).isLearner)
+    wait_until(lambda: not cluster.status(joining).isLearner)
     assert call(joining, "KV/Range", rpcpb.RangeRequest(key=b"k"), rpcpb.RangeResponse).count == 1
 
 
@@ -159,7 +160,7 @@ def test_leadership_moves_on_request_and_changes_pass_through_followers(
     make: Callable[..., Cluster],
 ) -> None:
     cluster = make(3)
-    wait(lambda: all(m.clientURLs for m in members(cluster.nodes[0])))
+    wait_until(lambda: all(m.clientURLs for m in members(cluster.nodes[0])))
     writers = Writers(cluster.endpoints, count=2, timeout=60, pause=0.01)
     writers.start()
     for _ in range(3):
@@ -170,21 +171,21 @@ def test_leadership_moves_on_request_and_changes_pass_through_followers(
         assert refused(follower, "Maintenance/MoveLeader", move) == (
             grpc.StatusCode.FAILED_PRECONDITION, "etcdserver: not leader")
         call(leader, "Maintenance/MoveLeader", move, rpcpb.MoveLeaderResponse)
-        wait(lambda target=target: cluster.status(cluster.nodes[0]).leader == target)
+        wait_until(lambda target=target: cluster.status(cluster.nodes[0]).leader == target)
     # With a member down, removing one that is up would lose the quorum.
     down = cluster.followers()[0]
     down_id = cluster.status(down).header.member_id
     follower = next(n for n in cluster.followers() if n is not down)
     down.kill()
     up = rpcpb.MemberRemoveRequest(ID=cluster.status(follower).header.member_id)
-    wait(lambda: refused(follower, "Cluster/MemberRemove", up) == (
+    wait_until(lambda: refused(follower, "Cluster/MemberRemove", up) == (
         grpc.StatusCode.UNAVAILABLE, "etcdserver: unhealthy cluster"))
     remove(follower, down_id)
     cluster.nodes.remove(down)
     joining = cluster.new_node("n3")
     add(follower, joining.peer_url)
     joining.start()
-    wait(lambda: votes(follower, "n3"))
+    wait_until(lambda: votes(follower, "n3"))
     writers.wait_answered(50)
     writers.finish()
     verdict = writers.check()
@@ -205,7 +206,7 @@ def test_outdated_data_directory_is_detected(make: Callable[..., Cluster], tmp_p
     member = str(cluster.status(old).header.member_id)
     # The member table shows the second start only after it has been published.
     for node in cluster.nodes:
-        wait(lambda: cluster.starts(node).get(member) == 2)  # noqa: B023
+        wait_until(lambda: cluster.starts(node).get(member) == 2)  # noqa: B023
     cluster.settle()
     cluster.stop()
     now = tmp_path / "now"
@@ -239,8 +240,8 @@ def test_etcdctl_manages_members(make: Callable[..., Cluster]) -> None:
     line = next(x for x in printed.splitlines() if x.startswith("ETCD_INITIAL_CLUSTER="))
     joining.argv[joining.argv.index("--initial-cluster") + 1] = line.split('"')[1]
     joining.start()
-    wait(lambda: votes(first, "n1"))
-    wait(lambda: not cluster.status(joining).isLearner)
+    wait_until(lambda: votes(first, "n1"))
+    wait_until(lambda: not cluster.status(joining).isLearner)
     rows = json.loads(ctl("member", "list", "-w", "json"))["members"]
     assert {row["name"] for row in rows} == {"n0", "n1"}
     status = json.loads(ctl("endpoint", "status", "--cluster", "-w", "json"))

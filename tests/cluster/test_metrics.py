@@ -21,9 +21,9 @@ from tests.support.cluster import Cluster, EtcdCluster
 from tests.support.etcd import find, why_missing
 from tests.support.http_requests import ask
 from tests.support.paths import ROOT
+from tests.support.waiting import wait_until
 
 PAGE = ROOT / "docs" / "etcd.md"
-SETTLE_SECONDS = 60.0
 MEMBERS = 2
 
 KEY, VALUE, LEASE = "YQ==", "eHl6", 77
@@ -101,13 +101,6 @@ def left_out() -> list[str]:
     return re.findall(r"`([^`]+)`", "".join(re.findall(r"^\| (`.*?) \|", part, re.MULTILINE)))
 
 
-def wait_for(done: Callable[[], object]) -> None:
-    until = time.monotonic() + SETTLE_SECONDS
-    while not done():
-        assert time.monotonic() < until
-        time.sleep(0.05)
-
-
 def exercise(cluster: Cluster, ready: Callable[[str], object]) -> str:
     """Sends REQUESTS to the leader and returns its metrics page once it satisfies `ready`."""
     try:
@@ -122,7 +115,7 @@ def exercise(cluster: Cluster, ready: Callable[[str], object]) -> str:
         def page() -> str:
             return ask(port, "GET", "/metrics")[1].decode()
 
-        wait_for(lambda: ready(page()))
+        wait_until(lambda: ready(page()), pause=0.05)
         return page()
     finally:
         cluster.kill()
@@ -183,7 +176,7 @@ def test_late_heartbeats_and_failed_reads_are_counted(tmp_path: Path) -> None:
         leader.signal_processes(signal.SIGSTOP, "consensus")
         time.sleep(0.25)    # more than two heartbeat intervals
         leader.signal_processes(signal.SIGCONT, "consensus")
-        wait_for(lambda: count("heartbeat_send_failures") > late)
+        wait_until(lambda: count("heartbeat_send_failures") > late, pause=0.05)
 
         follower.kill()
         while not count("read_indexes_failed"):
@@ -214,7 +207,7 @@ def test_late_metrics_match_etcd(tmp_path: Path) -> None:
                 both = shapes(texts[0]) | shapes(texts[1])
                 return {n: s for n, s in both.items() if any(fnmatch(n, late) for late in LATE)}
 
-            wait_for(lambda: exported().keys() >= LATE_SEEN)
+            wait_until(lambda: exported().keys() >= LATE_SEEN, pause=0.05)
             return exported()
         finally:
             cluster.kill()

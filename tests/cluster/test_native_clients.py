@@ -17,9 +17,9 @@ from kvnode.base.protocol import Opcode
 from kvnode.client.client import Client
 from tests.support.binding import Binding, put
 from tests.support.cluster import Cluster, serving
-from tests.support.linear import wait_until
 from tests.support.node import Node
 from tests.support.process import send_signal
+from tests.support.waiting import wait_until
 
 WAIT_SECONDS = 60.0
 
@@ -47,7 +47,7 @@ def test_a_large_write_becomes_late_only_without_a_leader(tmp_path: Path) -> Non
             client.request((1, Kind.PUT, 0, put(b"k", bytes(300_000))))
             client.send(Opcode.PING)
             assert client.receive()[0] == Opcode.RECEIVING
-            wait_until("no leader", lambda: not cluster.status(leader).leader)
+            wait_until(lambda: not cluster.status(leader).leader, "no leader")
             client.send(Opcode.PING)
             assert client.receive()[0] == Opcode.PONG
             follower.signal_processes(signal.SIGCONT, "consensus")
@@ -111,10 +111,7 @@ def test_client_survives_failover_and_reports_a_lost_quorum(
     with Client(alone.endpoint) as client:
         # No session can be opened now, but serializable reads do not need one.
         assert client.get("k", serializable=True).value == b"2"
-        until = time.monotonic() + WAIT_SECONDS
-        while client.status().leader:
-            assert time.monotonic() < until
-            time.sleep(0.05)
+        wait_until(lambda: not client.status().leader)
         message = r"nothing was changed.*this member sees no leader"
         with pytest.raises(UnavailableError, match=message):
             client.get("k")

@@ -13,9 +13,9 @@ import pytest
 
 from tests.cluster.nemesis import TOTALS, Trial, trial
 from tests.support.cluster import Cluster
-from tests.support.linear import wait_until
 from tests.support.membership import add, members, remove, voter
 from tests.support.node import Node
+from tests.support.waiting import wait_until
 
 FLAGS = ("--flush-interval", "200ms")
 ROLES = ("gateway", "consensus", "applier")
@@ -61,7 +61,7 @@ def test_a_member_that_joins_late(tmp_path: Path) -> None:
         made.hold(2)
         joining.start()
         assert "a process died" not in "\n".join(joining.tail)
-        wait_until("the promotion", lambda: voter(made.cluster.nodes[0], added))
+        wait_until(lambda: voter(made.cluster.nodes[0], added), "the promotion")
 
 
 @pytest.mark.slow
@@ -165,7 +165,7 @@ def test_membership_changes_while_leaders_are_killed(tmp_path: Path) -> None:
                 made.wait_ops()
                 leader.start()
                 joining.start()
-                wait_until("the promotion", lambda: voter(leader, added))  # noqa: B023
+                wait_until(lambda: voter(leader, added), "the promotion")  # noqa: B023
                 made.wait_ops()
                 leader = made.cluster.leader()
                 with contextlib.suppress(grpc.RpcError):
@@ -175,8 +175,8 @@ def test_membership_changes_while_leaders_are_killed(tmp_path: Path) -> None:
                 if leader is not joining:
                     leader.start()
                 asked = next(n for n in cluster.nodes if n not in (leader, joining))
-                wait_until("the removal", lambda: gone(asked, added))  # noqa: B023
-                wait_until("the member's exit", lambda: not joining.running())  # noqa: B023
+                wait_until(lambda: gone(asked, added), "the removal")  # noqa: B023
+                wait_until(lambda: not joining.running(), "the member's exit")  # noqa: B023
             finally:
                 cluster.nodes.remove(joining)
                 joining.kill()

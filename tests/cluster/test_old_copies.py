@@ -16,9 +16,9 @@ from kvnode.client.client import Client
 from kvnode.server.identity import open_identity
 from kvnode.server.process import Layout
 from tests.support.cluster import Cluster
-from tests.support.linear import wait_until
 from tests.support.membership import remove
 from tests.support.node import CLI, Node
+from tests.support.waiting import wait_until
 
 OLD = "is an older copy: it was started"
 
@@ -79,7 +79,7 @@ def test_an_acknowledged_write_survives_an_old_copy(cluster: Cluster, tmp_path: 
     copy = copy_of(c, tmp_path / "copy")
     c.start()
     ident = str(cluster.status(c).header.member_id)
-    wait_until("b knows of the start", lambda: cluster.starts(b).get(ident) == 2)
+    wait_until(lambda: cluster.starts(b).get(ident) == 2, "b knows of the start")
     b.stop()
     put(c, b"new")
     a.kill()
@@ -124,15 +124,16 @@ def test_a_copy_that_runs_elsewhere_does_not_displace_the_member(
     a, b, c = cluster.nodes
     put(c, b"old")
     known = [node.data_dir / "member" / "known-starts" for node in (a, b)]
-    wait_until("all starts are known", lambda: all(
-        path.exists() and len(path.read_text().splitlines()) == 2 for path in known))
+    wait_until(lambda: all(
+        path.exists() and len(path.read_text().splitlines()) == 2 for path in known),
+               "all starts are known")
     before = [path.read_text() for path in known]
     clone = Cluster(tmp_path / "elsewhere", 3).nodes[2]
     copy_while_running(c, clone.data_dir)
     clone.argv += ["--election-timeout", "500"]
     try:
         clone.begin()
-        wait_until("the copy runs", lambda: sum("established TCP" in s for s in clone.tail) >= 2)
+        wait_until(lambda: sum("established TCP" in s for s in clone.tail) >= 2, "the copy runs")
         time.sleep(3)       # Nothing shows that its frames have no effect.
     finally:
         clone.kill()
@@ -163,7 +164,7 @@ def test_recover_does_not_count_an_old_copy_for_a_quorum(cluster: Cluster, tmp_p
     copy = copy_of(c, tmp_path / "copy")
     c.start()
     ident = str(cluster.status(c).header.member_id)
-    wait_until("b knows of the start", lambda: cluster.starts(b).get(ident) == 2)
+    wait_until(lambda: cluster.starts(b).get(ident) == 2, "b knows of the start")
     b.stop()
     put(c, b"new")
     printed = subprocess.check_output(
@@ -182,13 +183,13 @@ def test_a_directory_of_an_earlier_cluster_fences_only_itself(
     def all_know_each_other() -> bool:
         return all(list(cluster.starts(node).values()) == [1] * 3 for node in cluster.nodes)
 
-    wait_until("the starts are known", all_know_each_other)
+    wait_until(all_know_each_other, "the starts are known")
     copy = copy_of(c, tmp_path / "copy")
     cluster.kill()
     for node in cluster.nodes:
         shutil.rmtree(node.data_dir)
     cluster.start()
-    wait_until("the starts are known", all_know_each_other)
+    wait_until(all_know_each_other, "the starts are known")
     c.stop()
     put_back(c, copy)
     c.argv += ["--heartbeat-interval", "2000", "--election-timeout", "20000"]   # it speaks last
@@ -201,7 +202,7 @@ def test_a_directory_of_an_earlier_cluster_fences_only_itself(
 def test_other_refusals_hold_when_no_member_is_reachable(cluster: Cluster) -> None:
     leader, (removed, wiped) = cluster.leader(), cluster.followers()
     ident = str(cluster.status(wiped).header.member_id)
-    wait_until("the published start", lambda: cluster.starts(leader).get(ident) == 1)
+    wait_until(lambda: cluster.starts(leader).get(ident) == 1, "the published start")
     remove(leader, cluster.status(removed).header.member_id)
     assert removed.wait_end() == 0
     wiped.kill()

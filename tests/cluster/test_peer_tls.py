@@ -20,9 +20,9 @@ from kvnode.server.process import run_folder
 from tests.cluster.nemesis import Trial, trial
 from tests.support.authority import Authority
 from tests.support.cluster import Cluster, MemberNode, serving
-from tests.support.linear import wait_until
 from tests.support.membership import call
 from tests.support.process import free_ports
+from tests.support.waiting import wait_until
 
 
 def updated(node: MemberNode, request: rpcpb.MemberUpdateRequest) -> bool:
@@ -39,7 +39,7 @@ def update_urls(made: Trial, urls: Sequence[str]) -> None:
     for node, url in zip(made.cluster.nodes, urls, strict=True):
         ident = made.cluster.status(node).header.member_id
         request = rpcpb.MemberUpdateRequest(ID=ident, peerURLs=[url])
-        wait_until("the new URL", lambda: updated(node, request))  # noqa: B023
+        wait_until(lambda: updated(node, request), "the new URL")  # noqa: B023
         made.wait_ops(20)
 
 
@@ -114,9 +114,9 @@ def test_the_relay_survives_a_sigterm_to_all_processes(tmp_path: Path) -> None:
 
 def kill_relay(node: MemberNode) -> None:
     """Kills the relay, and waits until the supervisor has started the next one."""
-    wait_until("a relay", lambda: "relay" in node.process_ids())
+    wait_until(lambda: "relay" in node.process_ids(), "a relay")
     pid = node.kill_process("relay")
-    wait_until("the next relay", lambda: node.process_ids().get("relay", pid) != pid)
+    wait_until(lambda: node.process_ids().get("relay", pid) != pid, "the next relay")
 
 
 @pytest.mark.slow(seconds=20)
@@ -151,7 +151,7 @@ def test_a_node_asks_the_others_through_tls_before_it_starts(tmp_path: Path) -> 
         call(first, "Cluster/MemberAdd", request, rpcpb.MemberAddResponse)
         second.start()
         member = str(cluster.status(second).header.member_id)
-        wait_until("its start is recorded", lambda: cluster.starts(first).get(member))
+        wait_until(lambda: cluster.starts(first).get(member), "its start is recorded")
         cluster.settle()
         second.stop()
         shutil.rmtree(second.data_dir)

@@ -17,8 +17,8 @@ from kvnode.client.client import Client
 from tests.support.cluster import Cluster, checked
 from tests.support.corruption import REFUSAL, database_file, flip, follow, load, member_id, page
 from tests.support.events import Event, Follower
-from tests.support.linear import wait_until
 from tests.support.node import Node
+from tests.support.waiting import wait_until
 from tests.support.watch_stream import Ended, WatchStream, dial
 
 FLAGS = ("--flush-interval", "100ms", "--scrub-period", "1s")
@@ -96,18 +96,18 @@ def test_watches_on_a_member_in_quarantine(tmp_path: Path, who: str) -> None:
         ident, before = member_id(made, victim), database_file(victim)
         writer = Writer(",".join(node.endpoint for node in others))
         writer.start()
-        wait_until("some writes", lambda: len(writer.writes) > 20)
+        wait_until(lambda: len(writer.writes) > 20, "some writes")
         first = int(str(writer.writes[0]["revision"]))
         with dial(victim.address) as channel:
             stream = WatchStream(channel)
             stream.create(key=PREFIX, range_end=b"w0", start_revision=first)
             mover = Follower([victim.address, *(node.address for node in others)], 0, PREFIX, first)
             mover.start()
-            wait_until("the first events", lambda: len(mover.events) > 20)
+            wait_until(lambda: len(mover.events) > 20, "the first events")
             mark = victim.data_dir / "member" / "state" / "QUARANTINE"
             begun = time.monotonic()
             flip(victim, 9, KEYS)
-            wait_until("the quarantine", mark.exists)
+            wait_until(mark.exists, "the quarantine")
             refused = new_watch(channel)
             assert retryable(refused), refused
             events, ended = drain(stream)
@@ -120,7 +120,7 @@ def test_watches_on_a_member_in_quarantine(tmp_path: Path, who: str) -> None:
             course = follow(made, victim, ident, begun)
             assert database_file(victim) != before
             goal = len(writer.writes) + 50
-            wait_until("writes after the repair", lambda: len(writer.writes) > goal)
+            wait_until(lambda: len(writer.writes) > goal, "writes after the repair")
             assert new_watch(channel) is None
             writer.ending.set()
             writer.join(WAIT_SECONDS)

@@ -11,9 +11,10 @@ import pytest
 from kvnode.base.errors import CompactedError
 from kvnode.client.client import Client
 from tests.support.cluster import Cluster, checked
-from tests.support.membership import add, members, remove, votes, wait
+from tests.support.membership import add, members, remove, votes
 from tests.support.node import CLI, Node
 from tests.support.process import free_ports
+from tests.support.waiting import wait_until
 
 WRITABLE_SECONDS_MAX = 60.0
 
@@ -112,7 +113,7 @@ def test_survivor_continues_and_old_members_are_rejected(tmp_path: Path) -> None
         joining = cluster.new_node("n3")
         add(survivor, joining.peer_url)
         joining.start()
-        wait(lambda: votes(survivor, "n3"))
+        wait_until(lambda: votes(survivor, "n3"))
         cluster.settle()
         cluster.stop()
         cluster.fsck()

@@ -12,6 +12,7 @@ import time
 from collections.abc import Iterator
 from pathlib import Path
 
+import grpc
 import pytest
 
 from kvnode.base.codes import Kind
@@ -33,9 +34,9 @@ from tests.support.corruption import (
     member_id,
     page,
     refusal,
-    wait,
 )
 from tests.support.node import Node
+from tests.support.waiting import wait_until
 
 FLAGS = ("--flush-interval", "100ms", "--scrub-period", "2s")
 
@@ -53,12 +54,14 @@ def healthy(cluster: Cluster, victim: Node) -> list[Node]:
 
 def wait_quarantined(cluster: Cluster, victim: Node) -> None:
     """Waits until requests, health checks and Status all report that the member is corrupt."""
-    wait(lambda: refusal(victim, write=True) == refusal(victim, write=False) == REFUSAL)
+    wait_until(lambda: refusal(victim, write=True) == refusal(victim, write=False) == REFUSAL,
+               retry_on=grpc.RpcError)
     alarm = '503 {"health":"false","reason":"ALARM CORRUPT"}'
-    wait(lambda: page(victim, "/health").startswith(alarm))
+    wait_until(lambda: page(victim, "/health").startswith(alarm))
     failed = "503 [-]data_corruption failed: alarm activated: CORRUPT"
-    wait(lambda: page(victim, "/readyz/data_corruption").startswith(failed))
-    wait(lambda: any(e.startswith("in quarantine: ") for e in cluster.status(victim).errors))
+    wait_until(lambda: page(victim, "/readyz/data_corruption").startswith(failed))
+    wait_until(lambda: any(e.startswith("in quarantine: ") for e in cluster.status(victim).errors),
+               retry_on=grpc.RpcError)
 
 
 def test_flipped_bytes_in_a_follower_and_in_the_leader(cluster: Cluster) -> None:
@@ -98,9 +101,9 @@ def test_diverged_member_is_repaired(cluster: Cluster) -> None:
             with Client(others[0].endpoint, timeout=60) as client:
                 client.put(b"k", b"seeded-bug-value")
             wait_quarantined(cluster, victim)
-            wait(lambda: REFUSAL in look.seen)
+            wait_until(lambda: REFUSAL in look.seen)
         course = follow(cluster, victim, ident, time.monotonic())
-        wait(lambda: look.seen[-1] == b"seeded-bug-value")
+        wait_until(lambda: look.seen[-1] == b"seeded-bug-value")
     later = look.seen[look.seen.index(REFUSAL) :]
     assert b"seeded-bug-valuf" not in later, later
     assert not [r for r in one.refused + other.refused if "corrupt" in r]
@@ -154,7 +157,7 @@ def test_the_node_is_killed_while_it_is_in_quarantine(cluster: Cluster) -> None:
     for node in others:
         node.signal_processes(signal.SIGSTOP, "applier")    # so they cannot create a snapshot
     flip(victim, 4)
-    wait(mark.exists)
+    wait_until(mark.exists)
     victim.kill()
     for node in others:
         node.signal_processes(signal.SIGCONT, "applier")
@@ -168,8 +171,9 @@ def test_the_node_is_killed_while_it_is_in_quarantine(cluster: Cluster) -> None:
 
 def wait_serving(cluster: Cluster, victim: Node, ident: int, began: float) -> str:
     """Waits until the member serves again. Its alarm may already have been cleared."""
-    wait(lambda: not any(ident in alarmed(cluster.status(node)) for node in cluster.nodes))
-    wait(lambda: not refusal(victim, write=True))
+    wait_until(lambda: not any(ident in alarmed(cluster.status(node)) for node in cluster.nodes),
+               retry_on=grpc.RpcError)
+    wait_until(lambda: not refusal(victim, write=True), retry_on=grpc.RpcError)
     return f"served again after {time.monotonic() - began:.2f} s"
 
 
@@ -185,11 +189,11 @@ def test_quarantine_marker_cannot_be_written_at_first(cluster: Cluster) -> None:
     obstacle = mark.with_name("QUARANTINE.tmp")
     obstacle.mkdir()
     key = b"key/%d" % flip(victim, 4)
-    wait(lambda: refusal(victim, write=False) == REFUSAL)
+    wait_until(lambda: refusal(victim, write=False) == REFUSAL, retry_on=grpc.RpcError)
     with Reader(victim, key) as look:
         for _ in range(2):
             pid = victim.kill_process("applier")
-            wait(lambda: victim.process_ids().get("applier", pid) != pid)  # noqa: B023
+            wait_until(lambda: victim.process_ids().get("applier", pid) != pid)  # noqa: B023
             time.sleep(1)   # long enough for a bug to resume serving
     assert look.seen == [REFUSAL] and not mark.exists()
     began = time.monotonic()
@@ -206,7 +210,7 @@ def test_repeated_crashes_in_the_database_trigger_a_repair(cluster: Cluster) -> 
     for number in range(3):
         pid = victim.process_ids()["applier"]
         os.kill(pid, (signal.SIGSEGV, signal.SIGBUS)[number % 2])
-        wait(lambda: victim.process_ids().get("applier", pid) != pid)  # noqa: B023
+        wait_until(lambda: victim.process_ids().get("applier", pid) != pid)  # noqa: B023
     began = time.monotonic()
     print(f"\nthree crashes in the database: {follow(cluster, victim, ident, began)}")
     assert database_file(victim) != before
@@ -248,14 +252,15 @@ def test_two_diverged_members_stop_until_the_alarm_is_disarmed(tmp_path: Path) -
         with Client(cluster.nodes[1].endpoint, timeout=60) as client:
             client.put(b"k", b"seeded-bug-value")
         began = time.monotonic()
-        wait(lambda: all(0 in alarmed(cluster.status(node)) for node in cluster.nodes))
+        wait_until(lambda: all(0 in alarmed(cluster.status(node)) for node in cluster.nodes),
+                   retry_on=grpc.RpcError)
         print(f"\ntwo diverged members: alarm after {time.monotonic() - began:.2f} s")
         for node in cluster.nodes:
             assert refusal(node, write=True) == REFUSAL
             assert not (node.data_dir / "member" / "state" / "QUARANTINE").exists()
         disarm(cluster.nodes[0])
         for node in cluster.nodes:
-            wait(lambda: not refusal(node, write=True))  # noqa: B023
+            wait_until(lambda: not refusal(node, write=True), retry_on=grpc.RpcError)  # noqa: B023
         cluster.stop()
     finally:
         cluster.kill()

@@ -12,15 +12,9 @@ from kvnode.client.client import Client
 from tests.cluster.nemesis import Trial, trial
 from tests.cluster.peer_proxy import PeerProxy
 from tests.faults.history import Writers
-from tests.support.catch_up import (
-    WAIT_SECONDS_MAX,
-    fill,
-    generation,
-    left_over,
-    short_log_cluster,
-    wait_until,
-)
+from tests.support.catch_up import WAIT_SECONDS_MAX, fill, generation, left_over, short_log_cluster
 from tests.support.cluster import Cluster
+from tests.support.waiting import wait_until
 
 FLAGS = ("--flush-interval", "200ms")
 SEED = int(os.environ.get("KVNODE_SEED", "1"))

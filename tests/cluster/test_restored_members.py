@@ -16,8 +16,8 @@ from tests.fuzz.fuzz_bolt_reader import with_checksum
 from tests.support.cluster import Cluster, MemberNode, serving
 from tests.support.etcd_databases import database
 from tests.support.http_requests import ask
-from tests.support.membership import wait
 from tests.support.metrics import values
+from tests.support.waiting import wait_until
 
 
 def test_the_cluster_id_depends_on_what_is_restored(tmp_path: Path) -> None:
@@ -63,7 +63,7 @@ def check_refused(node: MemberNode, by: MemberNode) -> None:
     before = mismatches()
     node.begin()
     node.wait_line("cluster ID mismatch")
-    wait(lambda: mismatches() > before + 3)
+    wait_until(lambda: mismatches() > before + 3)
     assert node.ready_seconds == 0
     node.kill()
 

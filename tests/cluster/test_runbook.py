@@ -15,8 +15,7 @@ import subprocess
 import sys
 import textwrap
 import time
-from collections.abc import Callable, Iterator
-from contextlib import suppress
+from collections.abc import Iterator
 from itertools import count
 from pathlib import Path
 
@@ -32,10 +31,10 @@ from kvnode.client.credentials import Credentials
 from tests.support.archives import wait_archived
 from tests.support.authority import Authority
 from tests.support.cluster import Cluster, MemberNode
-from tests.support.membership import wait
 from tests.support.node import CLI
 from tests.support.paths import ROOT
 from tests.support.process import Server, free_ports
+from tests.support.waiting import wait_until
 
 PAGE = (ROOT / "docs/operations.md").read_text()
 BLOCKS = {
@@ -134,7 +133,8 @@ class Operator:
         flag(node, "--initial-cluster-state", "existing")
         node.start()
         with self.root(node) as client:
-            eventually(lambda: not any(row.is_learner for row in client.member_list().members))
+            wait_until(lambda: not any(row.is_learner for row in client.member_list().members),
+                       retry_on=KvnodeError)
 
     def check_over(self) -> None:
         """Every member is healthy, votes, accepts a put and has the first key."""
@@ -148,15 +148,6 @@ class Operator:
             with self.root(node) as client:
                 client.put("again", "1")
                 assert client.get("KEY").value == b"the value"
-
-
-def eventually(condition: Callable[[], object]) -> None:
-    def holds() -> bool:
-        with suppress(KvnodeError):
-            return bool(condition())
-        return False
-
-    wait(holds)
 
 
 def logged(text: str, node: MemberNode) -> None:
@@ -208,7 +199,7 @@ def test_the_quorum_is_lost(operator: Operator) -> None:
         client.get("KEY")
         for node in lost:
             node.kill()
-        wait(lambda: operator.metric(survivor, "etcd_server_has_leader") == 0)
+        wait_until(lambda: operator.metric(survivor, "etcd_server_has_leader") == 0)
         logged("this member has no leader", survivor)
         assert "RAFT NO LEADER" in operator.run(HEALTH_PAGES)
         assert client.get("KEY", serializable=True).value == b"the value"
@@ -236,7 +227,8 @@ def test_a_standby_at_another_site(operator: Operator) -> None:
         with operator.root() as client:
             lease = client.grant(3600).id
             revision = client.put("leased", "1", lease=lease).revision
-        wait(lambda: operator.metric(standby, "etcd_debugging_mvcc_current_revision") == revision)
+        wait_until(
+            lambda: operator.metric(standby, "etcd_debugging_mvcc_current_revision") == revision)
         operator.cluster.kill()
         logged("this member has no leader", standby)
         assert operator.metric(standby, "etcd_server_is_learner") == 1
@@ -277,7 +269,7 @@ def test_someone_deleted_the_wrong_keys(operator: Operator) -> None:
             client.put(f"/shop/{name}", name)
         for number, block in enumerate((from_the_cluster, from_the_archive, roll_back)):
             stamp = client.get("/shop/c", stamps=True).stamp
-            wait(lambda stamp=stamp: time.time() * 1000 > stamp.time_ms + 1)
+            wait_until(lambda stamp=stamp: time.time() * 1000 > stamp.time_ms + 1)
             mistake = client.delete("/shop/", prefix=True).revision
             other = client.put("/other", str(number)).revision
             if "--archive" in block:
@@ -357,23 +349,24 @@ def test_the_disk_is_full(operator: Operator) -> None:
         with pytest.raises(RequestError, match="database space exceeded"):
             for number in count():
                 client.put(f"big/{number}", bytes(200_000))
-        eventually(lambda: "ALARM NOSPACE" in operator.run(HEALTH_PAGES))
+        wait_until(lambda: "ALARM NOSPACE" in operator.run(HEALTH_PAGES), retry_on=KvnodeError)
         assert "NOSPACE" in operator.run("kvnode alarm list")
         assert "big/" in operator.run("kvnode du")
         operator.run(f"kvnode del --prefix big/\n{compact}kvnode defrag")
-        eventually(lambda: operator.run(HEALTH_PAGES).count('"health":"true"') == 3)
+        wait_until(lambda: operator.run(HEALTH_PAGES).count('"health":"true"') == 3,
+                   retry_on=KvnodeError)
 
 
 @slow
 def test_a_certificate_has_expired(operator: Operator) -> None:
     (end_date,) = BLOCKS["A certificate has expired"]
     operator.ca.server(days=(-2, -1))
-    wait(lambda: operator.run(HEALTH_PAGES).count("certificate has expired") == 3)
+    wait_until(lambda: operator.run(HEALTH_PAGES).count("certificate has expired") == 3)
     assert "certificate verify failed: certificate has expired" in operator.run(
         "kvnode endpoint health --command-timeout 5s", check=False)
     assert "notAfter" in operator.run(end_date)
     operator.ca.server()
-    wait(lambda: "expired" not in operator.run(HEALTH_PAGES))
+    wait_until(lambda: "expired" not in operator.run(HEALTH_PAGES))
 
     operator.ca.issue("client", days=(-2, -1))
     operator.run(HEALTH_PAGES)
@@ -386,7 +379,7 @@ def test_a_certificate_has_expired(operator: Operator) -> None:
     operator.nodes[2].wait_line(
         f"no connection to {operator.nodes[0].peer_url[8:]}: certificate has expired")
     operator.peer_ca.member()
-    wait(lambda: operator.nodes[2].ready_seconds > 0)
+    wait_until(lambda: operator.nodes[2].ready_seconds > 0)
 
 
 @slow
@@ -394,9 +387,9 @@ def test_the_clocks_differ(operator: Operator) -> None:
     """test_clocks.py shifts real clocks."""
     (move_leader,) = BLOCKS["The clocks differ"]
     node = next(n for n in operator.nodes if not operator.metric(n, "etcd_server_is_leader"))
-    wait(lambda: 0 <= operator.metric(node, "kvnode_peer_clock_skew_seconds") < 1)
+    wait_until(lambda: 0 <= operator.metric(node, "kvnode_peer_clock_skew_seconds") < 1)
     operator.run(move_leader, {HEALTHY_ID: operator.ids[node]})
-    wait(lambda: operator.metric(node, "etcd_server_is_leader") == 1)
+    wait_until(lambda: operator.metric(node, "etcd_server_is_leader") == 1)
 
 
 @slow
@@ -405,9 +398,9 @@ def test_it_is_slow(operator: Operator) -> None:
     section = PAGE[PAGE.index("## It is slow"):PAGE.index("## Data is corrupt")]
     node = next(n for n in operator.nodes if not operator.metric(n, "etcd_server_is_leader"))
     for name in re.findall(r"`((?:etcd|grpc|process)_\w+)`", section):
-        wait(lambda name=name: operator.metric(node, f"{name}(?:_count)?") >= 0)
+        wait_until(lambda name=name: operator.metric(node, f"{name}(?:_count)?") >= 0)
     operator.run(move_leader, {HEALTHY_ID: operator.ids[node]})
-    wait(lambda: operator.metric(node, "etcd_server_is_leader") == 1)
+    wait_until(lambda: operator.metric(node, "etcd_server_is_leader") == 1)
 
 
 @slow
@@ -460,4 +453,4 @@ def test_a_backup_is_overdue(operator: Operator) -> None:
     (backup,) = BLOCKS["A backup is overdue"]
     assert operator.metric(operator.nodes[2], "kvnode_backup_age_seconds") == -1
     operator.run(backup, {"/var/backups/kvnode": operator.folder / "backups"})
-    wait(lambda: operator.metric(operator.nodes[2], "kvnode_backup_age_seconds") >= 0)
+    wait_until(lambda: operator.metric(operator.nodes[2], "kvnode_backup_age_seconds") >= 0)

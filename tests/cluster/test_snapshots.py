@@ -25,9 +25,9 @@ from tests.support.catch_up import (
     received,
     resume_offset,
     short_log_cluster,
-    wait_until,
 )
 from tests.support.cluster import Cluster, serving
+from tests.support.waiting import wait_until
 
 RANDOM_ROUNDS = 8
 

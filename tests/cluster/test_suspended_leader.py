@@ -15,7 +15,7 @@ import pytest
 from tests.cluster.nemesis import Trial, trial
 from tests.cluster.stale_reads import Reader
 from tests.support.cluster import Cluster
-from tests.support.linear import wait_until
+from tests.support.waiting import wait_until
 
 FLAGS = ("--flush-interval", "200ms")
 PAUSES = (0.3, 0.7, 0.85, 1.0, 1.3)   # around the first elections
@@ -31,7 +31,7 @@ def long_pause(made: Trial, role: str) -> int:
     reader = Reader(made, leader)
     with made.stopped(leader, role):
         if role != "gateway":
-            wait_until("another leader", lambda: made.leads(others))
+            wait_until(lambda: made.leads(others), "another leader")
         made.wait_ops(40)
         reader.ask()
     reader.close()

@@ -8,7 +8,8 @@ import pytest
 
 from kvnode.client.client import Client
 from tests.support.cluster import Cluster, MemberNode, serving
-from tests.support.membership import add, voter, wait
+from tests.support.membership import add, voter
+from tests.support.waiting import wait_until
 
 
 def add_leader(cluster: Cluster, name: str) -> MemberNode:
@@ -16,7 +17,7 @@ def add_leader(cluster: Cluster, name: str) -> MemberNode:
     leader, node = cluster.leader(), cluster.new_node(name)
     member = add(leader, node.peer_url).member.ID
     node.start()
-    wait(lambda: voter(leader, member))
+    wait_until(lambda: voter(leader, member))
     with Client(f"http://{cluster.leader().address}", timeout=30) as client:
         client.move_leader(member)
     return node
@@ -41,4 +42,4 @@ def test_a_new_member_applies_the_log_from_before_the_leader_was_added(tmp_path:
         late = cluster.new_node("n3")
         member = add(leader, late.peer_url).member.ID
         late.start()
-        wait(lambda: voter(leader, member))
+        wait_until(lambda: voter(leader, member))

@@ -32,12 +32,12 @@ from tests.cluster.upgrades import (
 )
 from tests.oracle.requests import Publish, Put, Range, Txn
 from tests.support.binding import Binding
-from tests.support.catch_up import wait_until
 from tests.support.cluster import Cluster, serving
 from tests.support.commands import ok
 from tests.support.etcd import Etcd, find, why_missing
 from tests.support.node import Node
 from tests.support.paths import ROOT
+from tests.support.waiting import wait_until
 
 READS = "KVNODE_TEST_FORMAT"   # tests/support/patched_node
 OLD, NEW = FORMAT, FORMAT + 1

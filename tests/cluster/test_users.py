@@ -23,6 +23,7 @@ from tests.support.cluster import Cluster, serving
 from tests.support.live_database import read_database
 from tests.support.node import Node
 from tests.support.users import FLAGS, Server, both
+from tests.support.waiting import wait_until
 
 TTL = 2
 DENIED, INVALID = STATUS[Code.PERMISSION_DENIED], STATUS[Code.INVALID_AUTH_TOKEN]
@@ -121,8 +122,7 @@ def revoked_under_load(made: Setup, user: str, fault: threading.Timer | None = N
                for server, one in zip(made.servers, seen, strict=True)]
     for thread in filter(None, [*writers, fault]):
         thread.start()
-    while not all(len(one) > 20 for one in seen):
-        time.sleep(0.01)
+    wait_until(lambda: all(len(one) > 20 for one in seen))
     revoke = pb.AuthUserRevokeRoleRequest(name=user, role=user)
     retry_as_root(made, "Auth/UserRevokeRole", revoke, Code.ROLE_NOT_GRANTED)
     count = [len(one) for one in seen]
@@ -152,9 +152,7 @@ def test_token_expires_when_it_is_idle(made: Setup) -> None:
     last = time.monotonic()
     assert isinstance(put(made.servers[2], b"i", "idle"), int)
     token = made.servers[0].tokens["idle"]
-    while token_exists(made):
-        assert time.monotonic() < last + 20 * TTL
-        time.sleep(0.05)
+    wait_until(lambda: not token_exists(made), pause=0.05)
     assert time.monotonic() > last + 0.9 * TTL
     assert [put(server, b"i", "idle") for server in made.servers] == [INVALID] * 3, token
 

@@ -14,8 +14,8 @@ import pytest
 
 from kvnode.client.client import Client
 from tests.support.cluster import Cluster, MemberNode, serving
-from tests.support.linear import wait_until
 from tests.support.membership import add, remove, voter
+from tests.support.waiting import wait_until
 
 FLAGS = ("--flush-interval", "200ms")
 WORDS = r"member [0-9a-f]+ has already been bootstrapped, .* is empty.*kvnode member remove"
@@ -51,7 +51,7 @@ def test_a_wiped_founder_is_refused_with_and_without_a_leader(cluster: Cluster) 
     assert isinstance(wiped, MemberNode)
     ident = cluster.status(wiped).header.member_id
     published = lambda: cluster.starts(other).get(f"{ident}") == 1  # noqa: E731
-    wait_until("the published start count", published)
+    wait_until(published, "the published start count")
     with Client(cluster.endpoints, timeout=20) as client:
         for number in range(50):
             client.put(b"k/%d" % number, b"v")
@@ -68,6 +68,6 @@ def test_a_wiped_founder_is_refused_with_and_without_a_leader(cluster: Cluster) 
     remove(other, ident)
     ident = add(other, wiped.peer_url).member.ID
     wiped.start()
-    wait_until("the promotion", lambda: voter(other, ident))
+    wait_until(lambda: voter(other, ident), "the promotion")
     with Client(wiped.endpoint, timeout=20) as client:
         assert client.range(b"k/", prefix=True, count_only=True).count == 50

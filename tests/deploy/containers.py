@@ -11,13 +11,13 @@ import os
 import shutil
 import subprocess
 import tempfile
-import time
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
 from tests.deploy.programs import CACHE, program
 from tests.support.process import Server
+from tests.support.waiting import wait_until
 
 ROOT = Path(__file__).resolve().parents[2]
 STORE = CACHE / "containers"
@@ -110,14 +110,9 @@ class Host:
 
     def eventually(self, *words: str | Path) -> str:
         """Repeats a command until it succeeds, and returns its output."""
-        deadline = time.monotonic() + SECONDS_MAX
-        while True:
-            try:
-                return self.run(*words)
-            except AssertionError:
-                if time.monotonic() > deadline:
-                    raise
-            time.sleep(0.5)
+        # The list is true even if the output is empty.
+        [output] = wait_until(lambda: [self.run(*words)], pause=0.5, retry_on=AssertionError)
+        return output
 
     @contextmanager
     def docker_api(self, socket: Path) -> Iterator[None]:

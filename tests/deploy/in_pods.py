@@ -26,8 +26,8 @@ from tests.deploy.kubernetes import CHART, SECONDS_MAX, api_server
 from tests.deploy.pods import Pods
 from tests.support.archives import wait_archived
 from tests.support.authority import CLIENT, SERVER, Authority, Certificate
-from tests.support.linear import wait_until
 from tests.support.netns import HUB, Net
+from tests.support.waiting import wait_until
 
 VALUES = {
     "tls": {"serverSecret": "server", "clientSecret": "client", "peerSecret": "peer"},
@@ -218,8 +218,8 @@ def test_a_restore_with_forgotten_claims(pods: Pods, client: Client) -> None:
     pods.members[0].wait_ready()
     assert client.get("first").value == b"1"
     counted = re.compile(r"^kvnode_cluster_id_mismatches_total [1-9]", re.MULTILINE)
-    wait_until("a mismatch", lambda: counted.search(pods.members[0].get("metrics", "/metrics", 60)),
-               SECONDS_MAX)
+    wait_until(lambda: counted.search(pods.members[0].get("metrics", "/metrics", 60)),
+               "a mismatch", SECONDS_MAX)
     pods.delete(1, 2)
     pods.lose(1, 2)
     pods.start(1, 2)

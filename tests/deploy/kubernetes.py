@@ -14,10 +14,10 @@ from typing import Any
 
 from tests.deploy.programs import program
 from tests.support.authority import SERVER, Authority
-from tests.support.linear import wait_until
 from tests.support.node import Node
 from tests.support.paths import ROOT
 from tests.support.process import Server, free_ports
+from tests.support.waiting import wait_until
 
 CHART = ROOT / "deploy" / "chart"
 SECONDS_MAX = 180
@@ -120,7 +120,7 @@ def api_server(folder: Path, host: str = "127.0.0.1") -> Iterator[ApiServer]:
     with storage:
         try:
             server.start(SECONDS_MAX)
-            wait_until("the API server is ready", server.is_ready, SECONDS_MAX)
+            wait_until(server.is_ready, "the API server is ready", SECONDS_MAX)
             yield server
         finally:
             server.kill()

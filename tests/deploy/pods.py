@@ -20,10 +20,10 @@ from typing import Any
 
 from tests.deploy.kubernetes import SECONDS_MAX, Namespace, run
 from tests.deploy.programs import program
-from tests.support.linear import wait_until
 from tests.support.netns import Net
 from tests.support.paths import ROOT
 from tests.support.process import Server, descendants
+from tests.support.waiting import wait_until
 
 SERVICE_ACCOUNT = "/var/run/secrets/kubernetes.io/serviceaccount"
 SYSTEM = ("/usr", "/bin", "/lib", "/lib64", "/etc/ld.so.cache", "/etc/hosts", "/etc/nsswitch.conf",
@@ -64,7 +64,7 @@ class Pod(Server):
 
     def wait_ready(self) -> None:
         for probe in ("startupProbe", "readinessProbe"):
-            wait_until(f"{probe} of {self.address}", lambda p=probe: self.passes(p), SECONDS_MAX)
+            wait_until(lambda p=probe: self.passes(p), f"{probe} of {self.address}", SECONDS_MAX)
 
     def delete(self) -> None:
         """Sends SIGTERM to the container's first process, which must then exit cleanly."""

@@ -15,8 +15,8 @@ import pytest
 
 from tests.deploy.kubernetes import SECONDS_MAX, Namespace, api_server
 from tests.deploy.programs import program
-from tests.support.linear import wait_until
 from tests.support.process import Server
+from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.deploy
 
@@ -65,9 +65,8 @@ def set_ready(namespace: Namespace, number: int, ready: bool) -> None:
 
 
 def wait_healthy(namespace: Namespace, count: int) -> None:
-    wait_until(f"the budget counts {count} pods",
-               lambda: namespace.get("pdb/kvnode")["status"]["currentHealthy"] == count,
-               SECONDS_MAX)
+    wait_until(lambda: namespace.get("pdb/kvnode")["status"]["currentHealthy"] == count,
+               f"the budget counts {count} pods", SECONDS_MAX)
 
 
 def evict(namespace: Namespace, number: int) -> None:
@@ -92,10 +91,10 @@ def test_scheduling_evictions_and_updates(namespace: Namespace) -> None:
         add_node(namespace, name)
     namespace.release({})
     # All pods are created before any is ready, and no two share a node.
-    wait_until("a pod has no node", lambda: nodes() == ["", "a", "b"]
-               and "anti-affinity" in json.dumps(pods(namespace)), SECONDS_MAX)
+    wait_until(lambda: nodes() == ["", "a", "b"] and "anti-affinity" in json.dumps(pods(namespace)),
+               "a pod has no node", SECONDS_MAX)
     add_node(namespace, "c")
-    wait_until("all pods have a node", lambda: nodes() == ["a", "b", "c"], SECONDS_MAX)
+    wait_until(lambda: nodes() == ["a", "b", "c"], "all pods have a node", SECONDS_MAX)
 
     for number in range(3):
         set_ready(namespace, number, number != 0)
@@ -107,10 +106,10 @@ def test_scheduling_evictions_and_updates(namespace: Namespace) -> None:
     evict(namespace, 1)
 
     namespace.release({"image": {"tag": "next"}})
-    wait_until("the update starts", deleted, SECONDS_MAX)
+    wait_until(deleted, "the update starts", SECONDS_MAX)
     wait_healthy(namespace, 2)
     assert deleted() == ["kvnode-2"]
 
     # The update is stuck, as in an outage. Maintenance must still stop all members.
     namespace.release({"maintenance": [2]})
-    wait_until("all members stop", lambda: len(deleted()) == 3, SECONDS_MAX)
+    wait_until(lambda: len(deleted()) == 3, "all members stop", SECONDS_MAX)

@@ -24,6 +24,7 @@ from tests.support.http_requests import ask
 from tests.support.node import CLI, Node
 from tests.support.paths import ROOT
 from tests.support.process import Server, free_ports
+from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.deploy
 
@@ -91,14 +92,6 @@ def prometheus(tmp_path: Path, cluster: Cluster) -> Iterator[Prometheus]:
     finally:
         server.kill()
         server.archiver.kill()
-
-
-def wait_for(get: Callable[[], Any]) -> Any:
-    until = time.monotonic() + WAIT_SECONDS_MAX
-    while not (found := get()):
-        assert time.monotonic() < until
-        time.sleep(0.5)
-    return found
 
 
 def call(node: Node, path: str, **request: object) -> None:
@@ -188,8 +181,8 @@ def test_every_query_returns_data(tmp_path: Path, cluster: Cluster, prometheus: 
     for alarm in ("NOSPACE", "CORRUPT"):
         call(node, "maintenance/alarm", action="ACTIVATE", memberID=9, alarm=alarm)
     wait_for_data(None, lambda: None)
-    wait_for(lambda: prometheus.alerts("KvnodeNoSpaceAlarm"))
-    wait_for(lambda: prometheus.alerts("KvnodeCorruptAlarm"))
+    wait_until(lambda: prometheus.alerts("KvnodeNoSpaceAlarm"), seconds=WAIT_SECONDS_MAX, pause=0.5)
+    wait_until(lambda: prometheus.alerts("KvnodeCorruptAlarm"), seconds=WAIT_SECONDS_MAX, pause=0.5)
 
     (variable,) = [one for one in DASHBOARD["templating"]["list"] if one["name"] == "job"]
     metric, label = re.findall(r"label_values\((\w+), (\w+)\)", variable["query"])[0]
@@ -199,28 +192,32 @@ def test_every_query_returns_data(tmp_path: Path, cluster: Cluster, prometheus: 
 def test_a_hung_process_fires_its_alert(cluster: Cluster, prometheus: Prometheus) -> None:
     node = cluster.followers()[0]
     node.signal_processes(signal.SIGSTOP, "applier")
-    (alert,) = wait_for(lambda: prometheus.alerts("KvnodeProcessHangs", "firing"))
+    (alert,) = wait_until(lambda: prometheus.alerts("KvnodeProcessHangs", "firing"),
+                          seconds=WAIT_SECONDS_MAX, pause=0.5)
     assert alert["annotations"]["summary"] == f"The applier of {node.address} makes no progress."
     node.signal_processes(signal.SIGCONT, "applier")
-    wait_for(lambda: not prometheus.alerts("KvnodeProcessHangs"))
+    wait_until(lambda: not prometheus.alerts("KvnodeProcessHangs"),
+               seconds=WAIT_SECONDS_MAX, pause=0.5)
 
 
 def test_killed_members_fire_their_alerts(cluster: Cluster, prometheus: Prometheus) -> None:
     outages = ("KvnodeMemberDown", "KvnodePeerUnreachable", "KvnodeNoLeader", "KvnodeClusterDown")
-    wait_for(lambda: prometheus.has_data("sum(etcd_network_active_peers) == 6")
-             and not any(map(prometheus.alerts, outages)))
+    wait_until(lambda: prometheus.has_data("sum(etcd_network_active_peers) == 6")
+             and not any(map(prometheus.alerts, outages)), seconds=WAIT_SECONDS_MAX, pause=0.5)
     first, second, third = cluster.nodes
     lost = f"{cluster.status(first).header.member_id:x}"
 
     first.kill()
-    (alert,) = wait_for(lambda: prometheus.alerts("KvnodeMemberDown", "firing"))
+    (alert,) = wait_until(lambda: prometheus.alerts("KvnodeMemberDown", "firing"),
+                          seconds=WAIT_SECONDS_MAX, pause=0.5)
     assert alert["annotations"]["summary"] == f"{first.address} does not answer scrapes."
-    alerts = wait_for(lambda: prometheus.alerts("KvnodePeerUnreachable", "firing"))
+    alerts = wait_until(lambda: prometheus.alerts("KvnodePeerUnreachable", "firing"),
+                        seconds=WAIT_SECONDS_MAX, pause=0.5)
     assert {alert["labels"]["Remote"] for alert in alerts} == {lost}
     assert not prometheus.alerts("KvnodeNoLeader", "firing")
     assert not prometheus.alerts("KvnodeClusterDown")
 
     second.kill()
-    wait_for(lambda: prometheus.alerts("KvnodeNoLeader"))
+    wait_until(lambda: prometheus.alerts("KvnodeNoLeader"), seconds=WAIT_SECONDS_MAX, pause=0.5)
     third.kill()
-    wait_for(lambda: prometheus.alerts("KvnodeClusterDown"))
+    wait_until(lambda: prometheus.alerts("KvnodeClusterDown"), seconds=WAIT_SECONDS_MAX, pause=0.5)

@@ -21,6 +21,7 @@ from kvnode.proto import v3lock_pb2 as lockpb
 from tests.differential.responses import blank
 from tests.support.etcd import Etcd, find, why_missing
 from tests.support.node import Node
+from tests.support.waiting import wait_until
 
 M, C = "/etcdserverpb.Maintenance/", "/etcdserverpb.Cluster/"
 A, H = "/etcdserverpb.Auth/", "/grpc.health.v1.Health/"
@@ -122,11 +123,8 @@ def downgrade_scenario(server: Server) -> Iterator[Any]:
 
     def wait_for(version: str) -> Any:
         """Waits for the storage version to change, which takes etcd a few seconds."""
-        until = time.monotonic() + SECONDS
-        while (status := server.call(M + "Status")).storageVersion != version:
-            assert time.monotonic() < until
-            time.sleep(0.05)
-        return status.downgradeInfo
+        wait_until(lambda: server.call(M + "Status").storageVersion == version)
+        return server.call(M + "Status").downgradeInfo
 
     wait_for("3.7.0")
     for version in ("3.6", "3.6.0", "3.6.9", "3.6.0-rc.1", "3.5", "3.7", "3.8.0", "2.6",

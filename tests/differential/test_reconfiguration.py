@@ -14,7 +14,8 @@ import pytest
 from kvnode.proto import rpc_pb2 as rpcpb
 from tests.support.cluster import Cluster, EtcdCluster
 from tests.support.etcd import find, why_missing
-from tests.support.membership import add, call, members, remove, wait
+from tests.support.membership import add, call, members, remove
+from tests.support.waiting import wait_until
 
 UNHEALTHY = "etcdserver: unhealthy cluster"
 NOT_STARTED = "etcdserver: re-configuration failed due to not enough started members"
@@ -37,13 +38,13 @@ def test_changes_while_one_of_three_is_down(tmp_path: Path, server: str) -> None
     cluster = (EtcdCluster if server == "etcd" else Cluster)(tmp_path, 3)
     try:
         cluster.start()
-        wait(lambda: all(row.clientURLs for row in members(cluster.nodes[0])))
+        wait_until(lambda: all(row.clientURLs for row in members(cluster.nodes[0])))
         leader, (up, down) = cluster.leader(), cluster.followers()
         up_id, down_id = (cluster.status(node).header.member_id for node in (up, down))
-        wait(lambda: error_of(add, leader, URL, True) == "")
+        wait_until(lambda: error_of(add, leader, URL, True) == "")
         (learner,) = [row.ID for row in members(leader) if row.isLearner]
         down.kill()
-        wait(lambda: error_of(add, leader, URL, True) == UNHEALTHY)     # not "URL exists"
+        wait_until(lambda: error_of(add, leader, URL, True) == UNHEALTHY)     # not "URL exists"
         remove(leader, learner)
         assert error_of(add, leader, URL, True) == UNHEALTHY
         assert error_of(add, up, URL) == UNHEALTHY
@@ -51,7 +52,7 @@ def test_changes_while_one_of_three_is_down(tmp_path: Path, server: str) -> None
         update = rpcpb.MemberUpdateRequest(ID=down_id, peerURLs=[OTHER_URL])
         call(leader, "Cluster/MemberUpdate", update, rpcpb.MemberUpdateResponse)
         remove(leader, down_id)
-        wait(lambda: error_of(add, leader, URL, True) == "")
+        wait_until(lambda: error_of(add, leader, URL, True) == "")
         assert len(members(leader)) == 3
     finally:
         cluster.kill()
@@ -67,7 +68,7 @@ def test_changes_while_an_added_voter_has_not_started(tmp_path: Path, server: st
     try:
         cluster.start()
         node = cluster.nodes[0]
-        wait(lambda: error_of(add, node, URL) == "")
+        wait_until(lambda: error_of(add, node, URL) == "")
         (added,) = [row.ID for row in members(node) if URL in row.peerURLs]
         assert error_of(add, node, OTHER_URL) == NOT_STARTED
         assert error_of(add, node, OTHER_URL, True) == UNHEALTHY

@@ -17,6 +17,7 @@ import pytest
 from tests.ecosystem.conftest import Target
 from tests.ecosystem.suite import Result, add_result
 from tests.support.etcd import VERSION, find, why_missing
+from tests.support.waiting import wait_until
 
 COMMAND_SECONDS_MAX = 40
 CASES: list[Callable[[Ctl], None]] = []
@@ -80,12 +81,6 @@ class Ctl:
         finally:
             process.kill()
             process.wait()
-
-    def until(self, what: str, holds: Callable[[], bool]) -> None:
-        deadline = time.monotonic() + COMMAND_SECONDS_MAX
-        while not holds():
-            assert time.monotonic() < deadline, f"timed out: {what}"
-            time.sleep(0.05)
 
 
 class Lines:
@@ -220,7 +215,7 @@ def lease_keeps_alive(c: Ctl) -> None:
     with c.running("lease", "keep-alive", lease) as out:
         out.wait(4)
         assert c("get", key, "--print-value-only") == "1"
-    c.until("it expires", lambda: c("get", key) == "")
+    wait_until(lambda: c("get", key) == "", "it expires")
 
 
 @case
@@ -243,9 +238,9 @@ def mirror(c: Ctl) -> None:
         def copied() -> bool:
             return c("get", f"{c.prefix}copy/a", "--print-value-only") == "1"
 
-        c.until("the base", copied)
+        wait_until(copied, "the base")
         c("put", f"{p}b", "2")
-        c.until("an update", lambda: c("get", f"{c.prefix}copy/b", "--print-value-only") == "2")
+        wait_until(lambda: c("get", f"{c.prefix}copy/b", "--print-value-only") == "2", "an update")
 
 
 @case

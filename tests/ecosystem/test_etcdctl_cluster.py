@@ -9,8 +9,7 @@ import contextlib
 import json
 import re
 import subprocess
-import time
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import NamedTuple
@@ -21,6 +20,7 @@ from tests.support.cluster import Cluster
 from tests.support.etcd import EtcdMember, etcd_cluster, find, why_missing
 from tests.support.node import CLI, Node
 from tests.support.process import free_ports
+from tests.support.waiting import wait_until
 
 COMMAND_SECONDS_MAX = 40
 UNKNOWN = "77"
@@ -129,17 +129,10 @@ def kvnode(folder: Path, natively: bool) -> Iterator[Ctl]:
     cluster.fsck()
 
 
-def until(what: Callable[[], bool]) -> None:
-    deadline = time.monotonic() + COMMAND_SECONDS_MAX
-    while not what():
-        assert time.monotonic() < deadline
-        time.sleep(0.1)
-
-
 def scenario(c: Ctl) -> list[object]:
     """Runs typical operator commands and returns each one with its result."""
     # Members publish their names once they are serving.
-    until(lambda: c.run("member", "list").stdout.count(" started, n") == 3)
+    wait_until(lambda: c.run("member", "list").stdout.count(" started, n") == 3)
     c.learn()
     results: list[object] = []
 
@@ -167,7 +160,7 @@ def scenario(c: Ctl) -> list[object]:
         return added[-1].status == 0
 
     # etcd rejects membership changes until all members have been connected for 5 seconds.
-    until(add)
+    wait_until(add)
     c.learn()
     results.append(sorted(c.plain(line) for line in added[-1].out))
     record("member", "list")
@@ -177,7 +170,7 @@ def scenario(c: Ctl) -> list[object]:
     # etcd derives the id from the URLs and the time in seconds. Within the same second, it reports
     # a duplicate id instead of a duplicate URL.
     add_again = ("member", "add", "e", "--peer-urls={0}")
-    until(lambda: "member ID already exist" not in c(*add_again).error)
+    wait_until(lambda: "member ID already exist" not in c(*add_again).error)
     record(*add_again)
     record("member", "update", "{new}", "--peer-urls={1}")
     results.append(c.json("member", "update", c.ids["new"], f"--peer-urls=http://127.0.0.1:"

@@ -11,8 +11,8 @@ from tests.ecosystem import programs
 from tests.ecosystem.conftest import Target
 from tests.ecosystem.suite import need
 from tests.support.commands import in_background
-from tests.support.linear import wait_until
 from tests.support.process import Server, free_ports
+from tests.support.waiting import wait_until
 
 TEMPLATE = """
 pid nginx.pid;
@@ -60,7 +60,7 @@ def test_nginx_follows_imports_and_survives_mistakes(server: Target, tmp_path: P
             assert page() == "a b c"
             publish("d e f", port=str(port))
             with in_background(server.url, watch) as render:
-                wait_until("the import is served", lambda: page() == "d e f")
+                wait_until(lambda: page() == "d e f", "the import is served")
                 good = file.read_bytes()
                 publish("g h i", port="99999")
                 render.wait_line("invalid port")
@@ -71,6 +71,6 @@ def test_nginx_follows_imports_and_survives_mistakes(server: Target, tmp_path: P
                 server.process.start()
                 client.get("any")
                 publish("j k l", port=str(port))
-                wait_until("the next good value is served", lambda: page() == "j k l")
+                wait_until(lambda: page() == "j k l", "the next good value is served")
                 render.wait_line("is in order again")
     assert reloads.read_text() == "\n\n"

@@ -23,10 +23,10 @@ from tests.ecosystem import programs
 from tests.ecosystem.suite import Result, add_result, need
 from tests.support.authority import CLIENT, SERVER, Authority
 from tests.support.etcd import Etcd, find, why_missing
-from tests.support.linear import wait_until
 from tests.support.node import Node
 from tests.support.process import Server, free_ports
 from tests.support.users import FLAGS
+from tests.support.waiting import wait_until
 
 SECONDS_MAX = 60.0
 VERSION = "4.1.5"
@@ -124,10 +124,8 @@ def test_postgresql_cluster_starts(store: tuple[str, dict[str, str]]) -> None:
         try:
             for node in nodes:
                 node.start(SECONDS_MAX)
-            wait_until(
-                "a standby", lambda: nodes[1].roles() == {"p0": "leader", "p1": "replica"},
-                SECONDS_MAX,
-            )
+            wait_until(lambda: nodes[1].roles() == {"p0": "leader", "p1": "replica"},
+                       "a standby", SECONDS_MAX)
         finally:
             for node in nodes:
                 node.end()

@@ -23,7 +23,6 @@ from __future__ import annotations
 
 import random
 import threading
-import time
 from collections import defaultdict
 from dataclasses import dataclass, field
 
@@ -32,6 +31,7 @@ from kvnode.client.client import Client
 from kvnode.client.messages import compare, op_put, put_batch, put_request, txn_request
 from kvnode.client.results import decode
 from tests.support.outcomes import Outcome, Pending, outcome_of, start, wait_all
+from tests.support.waiting import wait_until
 
 BATCH = 20
 KEYS = 40
@@ -171,12 +171,9 @@ class Writers:
 
     def wait_answered(self, more: int, seconds: float = 60) -> None:
         """Waits for `more` additional responses."""
-        until, goal = time.monotonic() + seconds, self.answered + more
-        while self.answered < goal:
-            self.raise_error()
-            if time.monotonic() > until:
-                raise AssertionError(f"fewer than {more} responses within {seconds} s")
-            time.sleep(0.005)
+        goal = self.answered + more
+        wait_until(lambda: self.raise_error() or self.answered >= goal,
+                   f"{more} responses", seconds)
 
     def raise_error(self) -> None:
         for writer in self.threads:

@@ -4,23 +4,22 @@ from __future__ import annotations
 
 import os
 import signal
-import time
+from contextlib import suppress
 
 from tests.support.node import Node
 from tests.support.process import alive, descendants
+from tests.support.waiting import wait_until
 
 FLAGS = ("--flush-interval", "200ms")
 
 
 def wait_restarted(node: Node, role: str, dead: int) -> None:
     """Waits until the killed process has been replaced, so that the next kill has a target."""
-    until = time.monotonic() + 10
-    while True:
-        found = [p for name, p in node.process_ids().items() if name.startswith(role)]
-        if found and found[0] != dead:
-            return
-        assert time.monotonic() < until, f"{role} was not restarted:\n" + "\n".join(node.tail)
-        time.sleep(0.005)
+    def is_replaced() -> bool:
+        found = [pid for name, pid in node.process_ids().items() if name.startswith(role)]
+        return bool(found) and found[0] != dead
+
+    wait_until(is_replaced, f"the restart of {role}")
 
 
 def kill_node(node: Node) -> int:
@@ -33,8 +32,7 @@ def kill_node(node: Node) -> int:
 
 
 def count_orphans(pids: list[int]) -> int:
-    """Returns how many of the processes are still running after one second."""
-    until = time.monotonic() + 1.0
-    while time.monotonic() < until and any(alive(pid) for pid in pids):
-        time.sleep(0.01)
+    """Returns how many of the processes do not exit on their own."""
+    with suppress(AssertionError):
+        wait_until(lambda: not any(map(alive, pids)))
     return sum(alive(pid) for pid in pids)

@@ -11,8 +11,8 @@ import pytest
 from kvnode.base.codes import Code, Kind
 from kvnode.base.errors import RequestError
 from kvnode.client.client import Client
-from tests.support.corruption import wait
 from tests.support.node import Node
+from tests.support.waiting import wait_until
 from tests.support.wal_entries import first_kinds
 
 QUOTA = 16 << 20
@@ -56,7 +56,7 @@ def test_alarm_survives_restarts_and_clears_without_further_writes(tmp_path: Pat
         assert "NOSPACE" in "".join(client.status().errors)
         deleted = client.delete(b"fill/", prefix=True)
         client.compact(deleted.header.revision)
-        wait(lambda: not client.status().errors)   # the alarm clears without further writes
+        wait_until(lambda: not client.status().errors)   # the alarm clears without further writes
         client.put(b"small", b"again")
     node.stop()
     assert alarms() == 2
@@ -74,7 +74,7 @@ def test_a_clients_alarm_stays_until_it_is_disarmed(tmp_path: Path) -> None:
                 client.put(b"refused")
             client.alarms("DEACTIVATE", "NOSPACE", member)
         fill(client)
-        wait(lambda: client.alarms().alarms)
+        wait_until(lambda: client.alarms().alarms)
         client.alarms("ACTIVATE", "NOSPACE", own)
         client.compact(client.delete(b"fill/", prefix=True).header.revision, physical=True)
     with node, Client(node.endpoint) as client:     # a start checks the quota at once

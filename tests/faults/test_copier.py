@@ -11,8 +11,8 @@ from kvnode.base.errors import UncertainError
 from kvnode.base.limits import MIB
 from kvnode.client.client import Client
 from kvnode.storage.layout import generations
-from tests.support.catch_up import wait_until
 from tests.support.node import Node
+from tests.support.waiting import wait_until
 
 
 def test_a_killed_copier_fails_one_defragmentation(tmp_path: Path) -> None:

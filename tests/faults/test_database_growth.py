@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-import time
 from pathlib import Path
 
 import pytest
@@ -11,21 +10,23 @@ import pytest
 from kvnode.client.client import Client
 from tests.faults.cut_load import Checker, Reader, Writer, preload
 from tests.support.node import Node
+from tests.support.waiting import wait_until
 
 KEYS = 6_000
 MIB = 1 << 20
 GROWN = "enlarged the database"
 
 
-def wait_acknowledged(node: Node, writers: list[Writer], more: int) -> None:
+def wait_acknowledged(writers: list[Writer], more: int) -> None:
     goal = sum(writer.model.acknowledged for writer in writers) + more
-    until = time.monotonic() + 60
-    while sum(writer.model.acknowledged for writer in writers) < goal:
+
+    def is_reached() -> bool:
         for writer in writers:
             if writer.error is not None:
                 raise writer.error
-        assert time.monotonic() < until, "\n".join(node.tail)
-        time.sleep(0.005)
+        return sum(writer.model.acknowledged for writer in writers) >= goal
+
+    wait_until(is_reached, f"{more} responses")
 
 
 @pytest.mark.slow(seconds=30)
@@ -46,14 +47,14 @@ def test_growth_under_load(tmp_path: Path) -> None:
             reader.start()
             for writer in writers:
                 writer.begin()
-            wait_acknowledged(node, writers, 400)
+            wait_acknowledged(writers, 400)
             for _ in range(2):
                 client.defragment(timeout=60)
-                wait_acknowledged(node, writers, 50)
+                wait_acknowledged(writers, 50)
         grown = sum(GROWN in line for line in node.tail)
         assert node.process_ids() == pids, "a process exited:\n" + "\n".join(node.tail)
         node.kill_process("applier")
-        wait_acknowledged(node, writers, 50)
+        wait_acknowledged(writers, 50)
         for writer in writers:
             writer.finish()
         checker.check(True)
@@ -98,10 +99,7 @@ def test_freeing_works_on_a_grown_map(tmp_path: Path) -> None:
         with Client(node.endpoint) as client:
             before = client.status()
             client.compact(head)
-            until = time.monotonic() + 20
-            while client.status().db_size_in_use > before.db_size_in_use // 4:
-                assert time.monotonic() < until, "the compacted records were not freed"
-                time.sleep(0.02)
+            wait_until(lambda: client.status().db_size_in_use <= before.db_size_in_use // 4)
             assert client.range(b"k/", prefix=True, count_only=True).count == 1000
     finally:
         node.stop()

@@ -9,7 +9,6 @@ CURRENT.
 from __future__ import annotations
 
 import random
-import time
 from pathlib import Path
 
 import pytest
@@ -20,6 +19,7 @@ from kvnode.client.client import Client
 from tests.faults.cut_load import Checker, Writer, preload
 from tests.support.node import Node
 from tests.support.outcomes import start
+from tests.support.waiting import wait_until
 from tests.support.wal_entries import wal_entries
 
 POINTS = (
@@ -29,13 +29,6 @@ POINTS = (
 AFTER = "switched, then a while"
 NODE_TOO = ",supervisor:death:1"
 WRITERS = 2
-
-
-def wait_until(what: str, condition, node: Node, seconds: float = 30) -> None:
-    until = time.monotonic() + seconds
-    while not condition():
-        assert time.monotonic() < until, f"{what}:\n" + "\n".join(node.tail)
-        time.sleep(0.002)
 
 
 class Crashes:
@@ -63,7 +56,7 @@ class Crashes:
 
     def wait_answers(self, more: int) -> None:
         goal = self.acknowledged + more
-        wait_until("responses", lambda: self.acknowledged >= goal or self.failed(), self.node)
+        wait_until(lambda: self.acknowledged >= goal or self.failed(), "responses", pause=0.002)
         for writer in self.writers:
             if writer.error is not None:
                 raise writer.error
@@ -85,7 +78,7 @@ class Crashes:
         with Client(node.endpoint, timeout=30, session=False) as client:
             asked = start(client, Kind.DEFRAG)
             if name:
-                wait_until(name, (marks / name).exists, node)
+                wait_until((marks / name).exists, name, pause=0.002)
             else:
                 asked.result()
                 self.wait_answers(self.rng.choice((1, 10, 100)))

@@ -21,6 +21,7 @@ from tests.faults.cut_disk import CutDisk, available
 from tests.faults.disk_faults import Injector, fill, small_disk, why_not
 from tests.support.node import Node
 from tests.support.node_storage import put_within
+from tests.support.waiting import wait_until
 
 MIB = 1 << 20
 
@@ -63,13 +64,6 @@ def wait_end(node: Node, seconds: float) -> tuple[int, float]:
     return status, took
 
 
-def wait_until(what: str, condition, seconds: float = 60) -> None:
-    until = time.monotonic() + seconds
-    while not condition():
-        assert time.monotonic() < until, f"timed out after {seconds} s: {what}"
-        time.sleep(0.01)
-
-
 def inject(
     tmp_path: Path, role: str, call: str, error: str
 ) -> tuple[Node, SerialWriter, float, int]:
@@ -84,15 +78,15 @@ def inject(
     pid = node.process_ids()[role]
     writer = SerialWriter(node.endpoint)
     writer.start()
-    wait_until("a hundred puts", lambda: len(writer.answered) > 100)
+    wait_until(lambda: len(writer.answered) > 100, "a hundred puts")
     injector = Injector(pid, paths, call, error, tmp_path / "strace.log")
     try:
-        wait_until("the error", lambda: injector.injected_at)
+        wait_until(lambda: injector.injected_at, "the error")
         moment = injector.injected_at
         if role == "consensus":
             status, _ = wait_end(node, 60)
         else:
-            wait_until("another applier", lambda: node.process_ids().get(role, pid) != pid)
+            wait_until(lambda: node.process_ids().get(role, pid) != pid, "another applier")
             status = 0
     finally:
         injector.close()
@@ -138,7 +132,7 @@ def test_map_errors_restart_the_applier(tmp_path: Path, call: str, error: str) -
         print(f"skipped: {reason}")
         pytest.skip(reason)
     node, writer, moment, _ = inject(tmp_path, "applier", call, error)
-    wait_until("writes again", lambda: len(writer.answered) and writer.answered[-1] > moment + 0.5)
+    wait_until(lambda: len(writer.answered) and writer.answered[-1] > moment + 0.5, "writes again")
     writer.ending.set()
     writer.join(10)
     with Client(node.endpoint) as client:
@@ -184,12 +178,12 @@ def test_full_disk_refuses_and_recovers(tmp_path: Path) -> None:
         assert isinstance(error, RequestError) and error.code == Code.NO_SPACE, error
         assert client.get(b"first").value == b"there"
         assert client.get(b"full/%d" % (number - 1)) is not None
-        wait_until("the status", lambda: "almost full" in "".join(client.status().errors))
+        wait_until(lambda: "almost full" in "".join(client.status().errors), "the status")
         node.wait_line("almost full")
         client.delete(b"full/0")
         filler.unlink()
         put_within(client, 60)
-        wait_until("the all-clear", lambda: not client.status().errors)
+        wait_until(lambda: not client.status().errors, "the all-clear")
         assert node.process_ids() == pids
         node.stop()
         node.fsck()
@@ -206,10 +200,10 @@ def test_disk_that_fills_up_at_once(tmp_path: Path) -> None:
         node.start()
         writer = SerialWriter(node.endpoint, timeout=20)
         writer.start()
-        wait_until("a hundred puts", lambda: len(writer.answered) > 100)
+        wait_until(lambda: len(writer.answered) > 100, "a hundred puts")
         filler = fill(disk, 0)
         client = Client(node.endpoint, timeout=30, session=False)
-        wait_until("the refusal", lambda: writer.error or "almost full" in "".join(node.tail))
+        wait_until(lambda: writer.error or "almost full" in "".join(node.tail), "the refusal")
         time.sleep(0.5)
         assert client.get(b"lone/0", serializable=True) is not None
         node.kill_process("applier")
@@ -239,7 +233,7 @@ def test_frozen_disk(tmp_path: Path) -> None:
         node.start()
         writer = SerialWriter(node.endpoint, timeout=30)
         writer.start()
-        wait_until("fifty puts", lambda: len(writer.answered) > 50)
+        wait_until(lambda: len(writer.answered) > 50, "fifty puts")
         subprocess.run(["fsfreeze", "-f", str(disk.path)], check=True)
         try:
             frozen = time.time()
@@ -249,8 +243,8 @@ def test_frozen_disk(tmp_path: Path) -> None:
         finally:
             subprocess.run(["fsfreeze", "-u", str(disk.path)], check=True)
         thawed = time.time()
-        wait_until("writes again", lambda: writer.answered[-1] > thawed + 0.1)
-        wait_until("the all-clear", lambda: "acknowledged again" in "\n".join(node.tail))
+        wait_until(lambda: writer.answered[-1] > thawed + 0.1, "writes again")
+        wait_until(lambda: "acknowledged again" in "\n".join(node.tail), "the all-clear")
         writer.ending.set()
         writer.join(10)
         took = min(t for t in writer.answered if t > thawed) - thawed

@@ -28,10 +28,10 @@ from kvnode.storage.store import open_for_write
 from kvnode.storage.whole_file import whole_file
 from tests.faults.cut_disk import CutDisk, available
 from tests.support.generations import delete
-from tests.support.linear import wait_until
 from tests.support.node import Node
 from tests.support.opened import applied, apply, content
 from tests.support.snapshot_files import CLUSTER, create_snapshot
+from tests.support.waiting import wait_until
 
 
 @pytest.fixture
@@ -179,7 +179,7 @@ def test_a_node_starts_after_a_failed_write_a_restart_and_a_power_cut(
         node.start()
         with Client(node.endpoint, timeout=3) as client:
             client.put(b"before", bytes(30_000), timeout=60)
-            wait_until("the spare", lambda: (disk.path / "wal" / "spare-0").exists())
+            wait_until(lambda: (disk.path / "wal" / "spare-0").exists(), "the spare")
             with disk.failing():
                 with pytest.raises(KvnodeError):
                     client.put(b"unknown", b"x" * 30_000)

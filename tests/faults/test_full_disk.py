@@ -32,12 +32,12 @@ from tests.faults.disk_faults import fill, small_disk, why_not
 from tests.faults.kills import wait_restarted
 from tests.support.corruption import page
 from tests.support.full_disk import health, put_until_full
-from tests.support.linear import wait_until
 from tests.support.node import Node
 from tests.support.node_storage import first_in_log, metric, put_within
 from tests.support.opened import apply, content
 from tests.support.outcomes import start
 from tests.support.store_reader import Reader
+from tests.support.waiting import wait_until
 
 DISK_MIB = 128      # its reserve is 16 MiB
 VALUE = bytes(100_000)
@@ -78,9 +78,9 @@ def is_refused(request: Callable[[], object]) -> bool:
 
 
 def wait_blocked(node: Node, client: Client) -> None:
-    wait_until("a failed flush", lambda: metric(node, FAILURES))
-    wait_until("the status", lambda: "almost full" in "".join(client.status().errors))
-    wait_until("a refusal", lambda: is_refused(lambda: client.put(b"other")))
+    wait_until(lambda: metric(node, FAILURES), "a failed flush")
+    wait_until(lambda: "almost full" in "".join(client.status().errors), "the status")
+    wait_until(lambda: is_refused(lambda: client.put(b"other")), "a refusal")
 
 
 def test_a_failed_flush_gives_its_space_back(tmp_path: Path) -> None:
@@ -122,7 +122,7 @@ def test_tables_shrink_so_that_flushes_fit(disk: Path) -> None:
         while not is_refused(lambda: client.put(b"k/%d" % stored, VALUE)):  # noqa: B023
             stored += 1
         assert stored * len(VALUE) > 8 * MIB
-        wait_until("the flush", lambda: flushed_index(disk / "data/member/state") > stored - 10)
+        wait_until(lambda: flushed_index(disk / "data/member/state") > stored - 10, "the flush")
         assert client.delete(b"k/", prefix=True).deleted == stored
         assert metric(node, FAILURES) == 0
 
@@ -150,14 +150,14 @@ def test_a_table_waits_for_space(disk: Path) -> None:
         assert count(client) == 200 and client.get(b"k/199").value == VALUE
         assert is_refused(client.defragment)
         # The disk is full for a moment whenever the flush is tried again.
-        wait_until("a delete", lambda: not is_refused(lambda: client.delete(b"k/0")))
+        wait_until(lambda: not is_refused(lambda: client.delete(b"k/0")), "a delete")
         revision = client.get(b"k/199").mod_revision
-        wait_until("a compaction", lambda: not is_refused(lambda: client.compact(revision)))
+        wait_until(lambda: not is_refused(lambda: client.compact(revision)), "a compaction")
         filler.unlink()
         put_within(client, 60)
-        wait_until("the cut of the log", lambda: first_in_log(node) > 1)
+        wait_until(lambda: first_in_log(node) > 1, "the cut of the log")
         assert flushed_index(state) > 200 and count(client) == 199
-        wait_until("the all-clear", lambda: not client.status().errors)
+        wait_until(lambda: not client.status().errors, "the all-clear")
 
 
 @pytest.mark.slow(seconds=10)
@@ -197,7 +197,7 @@ def test_a_node_serves_after_each_restart_on_a_disk_without_a_free_byte(disk: Pa
             assert is_refused(lambda: client.put(b"new", VALUE))
         (disk / "first" / "filler").unlink()
         put_within(client, 60)
-        wait_until("the reserve is back", lambda: reserve.stat().st_size == 4 * MIB)
+        wait_until(lambda: reserve.stat().st_size == 4 * MIB, "the reserve is back")
     node.fsck()
 
 
@@ -222,10 +222,10 @@ def test_an_entry_that_fits_nowhere_waits_for_space(disk: Path) -> None:
             client.put_batch([(b"k/%0400d" % n, b"") for n in range(first, first + 500)])
         filler = fill(disk, 18 * MIB)
         deleting = start(client, Kind.DELETE_RANGE, delete_range_request(b"k/", b"k0"))
-        wait_until("the message", lambda: WAITS in "".join(node.tail), 60)
+        wait_until(lambda: WAITS in "".join(node.tail), "the message", 60)
         with Client(node.endpoint, timeout=60, session=False) as other:
             assert other.range(b"k/", prefix=True, count_only=True, serializable=True).count == keys
-            wait_until("the status", lambda: other.status().errors)
+            wait_until(lambda: other.status().errors, "the status")
             assert is_refused(lambda: other.put(b"other"))
         filler.unlink()
         assert decode(Kind.DELETE_RANGE, deleting.result()).deleted == keys
@@ -234,7 +234,7 @@ def test_an_entry_that_fits_nowhere_waits_for_space(disk: Path) -> None:
 
 
 def assert_full(node: Node) -> None:
-    wait_until("the report", lambda: health(node) == "NOSPACE: the disk is full")
+    wait_until(lambda: health(node) == "NOSPACE: the disk is full", "the report")
     assert metric(node, "kvnode_disk_full") == 1
     assert not health(node, "?exclude=NOSPACE") and page(node, "/livez").startswith("200")
 
@@ -254,7 +254,7 @@ def test_deleting_everything_recovers(disk: Path, key_bytes: int, value_bytes: i
         put_within(client, 60)
         client.compact(deleted.header.revision + 1, physical=True)
         client.defragment()
-        wait_until("the removal of the old file", lambda: disk_usage(disk).used < 8 * MIB)
+        wait_until(lambda: disk_usage(disk).used < 8 * MIB, "the removal of the old file")
         assert not health(node) and not metric(node, "kvnode_disk_full")
         assert metric(node, FAILURES) == 0
 
@@ -273,14 +273,14 @@ def test_writes_resume_without_a_defrag_command(
         client.compact(revision, physical=True)
         put_within(client, 60)
         client.compact(revision + 1)     # frees the tombstones too
-        wait_until("free space", lambda: disk_usage(disk).free > free_mib * MIB)
+        wait_until(lambda: disk_usage(disk).free > free_mib * MIB, "free space")
 
 
 @pytest.mark.slow(seconds=30)
 def test_the_default_log_segment_does_not_fill_a_small_disk(disk: Path) -> None:
     with serving(disk, "--wal-segment-bytes=64MiB") as (_, client):
         for _ in range(2 * DISK_MIB):
-            wait_until("a put", lambda: not is_refused(lambda: client.put(b"k", bytes(MIB))))
+            wait_until(lambda: not is_refused(lambda: client.put(b"k", bytes(MIB))), "a put")
             client.compact(client.get(b"k").mod_revision, physical=True)
 
 

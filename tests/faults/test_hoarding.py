@@ -52,6 +52,7 @@ from tests.support.binding import (
 )
 from tests.support.node import Node
 from tests.support.outcomes import start_all
+from tests.support.waiting import wait_until
 
 ATTACKS = {**GRPC, **HTTP1, **NATIVE}
 ONE, ALL = 32 * MIB, 128 * MIB
@@ -261,8 +262,7 @@ def test_full_size_attack(full: Node, name: str) -> None:
     before = full.memory().pss_anon
     bystander = GrpcBystander(full.port)
     bystander.start()
-    while len(bystander.times) < 500 and bystander.is_alive():
-        time.sleep(0.01)
+    wait_until(lambda: len(bystander.times) >= 500 or not bystander.is_alive())
     quiet = p99(bystander.times)
     calm = len(bystander.times)
     with ProcessPoolExecutor(1, get_context("forkserver")) as pool, full.watch_memory() as peak:

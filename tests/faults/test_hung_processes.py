@@ -15,8 +15,8 @@ import pytest
 from kvnode.base.limits import HUNG_SECONDS
 from tests.support.cluster import Cluster, serving
 from tests.support.http_requests import ask
-from tests.support.linear import wait_until
 from tests.support.node import Node
+from tests.support.waiting import wait_until
 
 FAST = {"KVNODE_TEST_HEARTBEAT_SPEED": "50"}
 
@@ -49,18 +49,18 @@ def test_a_stopped_process_of_an_idle_follower_is_reported(cluster: Cluster, tit
     os.kill(pid, signal.SIGSTOP)
     try:
         for page in ("/livez", "/health?serializable=true"):
-            wait_until(f"{page} fails", partial(is_blamed, node, title, page))
+            wait_until(partial(is_blamed, node, title, page), f"{page} fails")
         assert metric(node, f'kvnode_process_silence_seconds{{process="{title}"}}') > HUNG_SECONDS
         assert any(title in error for error in cluster.status(node).errors)
         if title != "supervisor":
-            wait_until("the log names it", lambda: any(
+            wait_until(lambda: any(
                 "no progress" in line and f'"process":"{title}"' in line
-                for line in list(node.tail)))
+                for line in list(node.tail)), "the log names it")
         if title == "consensus":
-            wait_until("no leader", lambda: not metric(node, "etcd_server_has_leader"))
+            wait_until(lambda: not metric(node, "etcd_server_has_leader"), "no leader")
     finally:
         os.kill(pid, signal.SIGCONT)
-    wait_until("it recovers", lambda: is_live(node) and metric(node, "etcd_server_has_leader"))
+    wait_until(lambda: is_live(node) and metric(node, "etcd_server_has_leader"), "it recovers")
     assert node.process_ids() == pids
 
 
@@ -72,8 +72,8 @@ def test_an_applier_that_is_killed_at_each_start_fails_livez(tmp_path: Path) -> 
         return is_blamed(node, "applier")
 
     with Node(tmp_path / "data") as node:
-        wait_until("/livez fails", kill_and_check, 3 * HUNG_SECONDS)
-        wait_until("it recovers", lambda: is_live(node))
+        wait_until(kill_and_check, "/livez fails", 3 * HUNG_SECONDS)
+        wait_until(lambda: is_live(node), "it recovers")
     node.fsck()
 
 
@@ -81,6 +81,6 @@ def test_an_applier_that_is_killed_at_each_start_fails_livez(tmp_path: Path) -> 
 def test_a_single_node_with_a_stopped_consensus_reports_no_leader(tmp_path: Path) -> None:
     with Node(tmp_path / "data") as node:
         node.signal_processes(signal.SIGSTOP, "consensus")
-        wait_until("no leader", lambda: not metric(node, "etcd_server_has_leader"))
+        wait_until(lambda: not metric(node, "etcd_server_has_leader"), "no leader")
         node.signal_processes(signal.SIGCONT, "consensus")
-        wait_until("a leader", lambda: metric(node, "etcd_server_is_leader"))
+        wait_until(lambda: metric(node, "etcd_server_is_leader"), "a leader")

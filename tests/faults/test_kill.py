@@ -24,6 +24,7 @@ from tests.faults.kills import FLAGS, count_orphans, kill_node, wait_restarted
 from tests.support.node import Node
 from tests.support.outcomes import Outcome, outcome_of, start_all, wait_all
 from tests.support.process import descendants
+from tests.support.waiting import wait_until
 
 ROLES = ("gateway", "consensus", "applier")
 RECOVERY_SECONDS_MAX = 10.0   # the goal is under 2 s, but a busy machine takes longer
@@ -39,13 +40,6 @@ SERIAL_POINTS = (
 )
 NODE_POINTS = ("supervisor:started", "supervisor:death", "supervisor:restarted")
 DEFRAG_POINTS = ("applier:defrag-copy", "applier:defrag-switch", "applier:defrag-switched")
-
-
-def wait_for(what: str, path: Path, seconds: float = 30) -> None:
-    until = time.monotonic() + seconds
-    while not path.exists():
-        assert time.monotonic() < until, f"{what} did not happen within {seconds} s"
-        time.sleep(0.002)
 
 
 class Probe:
@@ -143,7 +137,7 @@ def kill_at_point(folder: Path, point: str, nth: int, seed: int) -> tuple[Verdic
             with Client(node.endpoint, timeout=10) as client, pytest.raises(UncertainError):
                 client.defragment()
         large = put_large_until(node, marks / name) if point in FLUSH_POINTS else 0
-        wait_for(name, marks / name)
+        wait_until((marks / name).exists, name)
         killed = time.monotonic() - (time.time() - (marks / name).stat().st_mtime)
         recovery = Probe(node.endpoint).recovery(killed)
         writers.wait_answered(20)
@@ -244,7 +238,7 @@ def test_supervisor_failpoints(tmp_path: Path) -> None:
         if point != "supervisor:started":
             below = descendants(node.pid)
             node.kill_process("applier")
-            wait_for(name, folder / name)
+            wait_until((folder / name).exists, name)
             orphans += count_orphans(below)
             node.kill()
             node.start()

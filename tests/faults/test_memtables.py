@@ -20,11 +20,11 @@ from kvnode.client.client import Client
 from kvnode.storage.store import flushed_index
 from tests.faults.history import Writers
 from tests.faults.kills import wait_restarted
-from tests.support.linear import wait_until
 from tests.support.live_database import SHARED, applied, wait_flushed
 from tests.support.node import Node
 from tests.support.node_storage import first_in_log, metric
 from tests.support.process import memory
+from tests.support.waiting import wait_until
 
 TABLES_BYTES = MIB
 WAIT_SECONDS_MAX = 120.0
@@ -91,7 +91,7 @@ def test_reads_never_go_back_when_the_applier_dies(tmp_path: Path, kills: int) -
         with repeating(write), repeating(read):
             for _ in range(kills):
                 goal = acknowledged[0] + rng.choice((1, 5, 40))
-                wait_until("more puts", lambda: acknowledged[0] >= goal, 60)  # noqa: B023
+                wait_until(lambda: acknowledged[0] >= goal, "more puts", 60)  # noqa: B023
                 wait_restarted(node, "applier", node.kill_process("applier"))
 
 
@@ -100,7 +100,7 @@ def test_a_stopped_gateway_delays_neither_writes_nor_flushes(tmp_path: Path) -> 
         client.put(b"k", b"first")
         pids = node.process_ids()
         stopped = pids["gateway-1"]     # the client leaves it, if it was connected there
-        wait_until("its tables", lambda: mapped_tables(stopped))
+        wait_until(lambda: mapped_tables(stopped), "its tables")
         os.kill(stopped, signal.SIGSTOP)
         try:
             held = mapped_tables(stopped).keys()
@@ -110,12 +110,12 @@ def test_a_stopped_gateway_delays_neither_writes_nor_flushes(tmp_path: Path) -> 
             for _ in range(20):
                 client.put(b"other", bytes(80_000))
             state = node.data_dir / "member" / "state"
-            wait_until("a flush", lambda: flushed_index(state) >= index)
+            wait_until(lambda: flushed_index(state) >= index, "a flush")
             assert held.isdisjoint(mapped_tables(pids["applier"]))
             assert len(held) <= 2 and mapped_tables(stopped).keys() == held
         finally:
             os.kill(stopped, signal.SIGCONT)
-        wait_until("the old tables to go", lambda: held.isdisjoint(node_tables(node)))
+        wait_until(lambda: held.isdisjoint(node_tables(node)), "the old tables to go")
         assert node.process_ids() == pids
 
 
@@ -146,10 +146,10 @@ def test_a_delete_that_is_larger_than_the_tables(tmp_path: Path, keys: int) -> N
             time.sleep(0.001)
 
         with client.watch(b"k/", prefix=True) as watch, repeating(read), repeating(measure):
-            wait_until("a read", lambda: counts)
+            wait_until(lambda: counts, "a read")
             deleted = client.delete(b"k/", prefix=True)
             events = [event for _, event in zip(range(keys), watch, strict=False)]
-            wait_until("a later read", lambda: 0 in counts)
+            wait_until(lambda: 0 in counts, "a later read")
         grown = memory([pids["applier"]]).pss_anon - before
         print(f"\n{keys} keys deleted: tables {peak[0] >> 10} KiB, heap +{grown >> 10} KiB")
         assert deleted.deleted == keys and counts == {0, keys}
@@ -168,7 +168,7 @@ def test_the_log_is_cut_although_all_entries_bypass_the_tables(tmp_path: Path) -
         index, _ = applied(node)
         for _ in range(12):
             client.put(b"k", bytes(TABLES_BYTES))
-        wait_until("the cut of the log", lambda: first_in_log(node) > index)
+        wait_until(lambda: first_in_log(node) > index, "the cut of the log")
 
 
 @pytest.mark.slow(seconds=90)
@@ -178,7 +178,7 @@ def test_memory_is_unchanged_after_a_hundred_gateways_were_killed(tmp_path: Path
     def measure() -> tuple[int, int]:
         """Returns the bytes and the number of descriptors of the surviving processes."""
         wait_flushed(node)
-        wait_until("only the listed tables", lambda: len(node_tables(node)) <= 2)
+        wait_until(lambda: len(node_tables(node)) <= 2, "only the listed tables")
         pids = [node.pid, survivors["applier"], survivors["consensus"]]
         used = memory(pids)
         return used.pss_anon + used.pss_shmem, sum(len(os.listdir(f"/proc/{p}/fd")) for p in pids)

@@ -37,11 +37,11 @@ from kvnode.storage.store import open_for_write
 from tests.faults.cut_disk import CutDisk, available, without_sync
 from tests.faults.cut_load import Checker, Reader, Writer, Wrong, preload
 from tests.faults.flush_points import FLUSH_POINTS, SMALL_TABLES
-from tests.support.linear import wait_until
 from tests.support.live_database import SHARED, applied
 from tests.support.node import Node
 from tests.support.outcomes import start
 from tests.support.process import descendants
+from tests.support.waiting import wait_until
 from tests.support.wal_entries import wal_entries
 
 WRITERS = 3
@@ -144,7 +144,7 @@ class Bench:
         }
         self.node.begin()       # it may die before it is ready
         self.load()
-        wait_until(name, (marks / name).exists, WAIT_SECONDS_MAX)
+        wait_until((marks / name).exists, name, WAIT_SECONDS_MAX)
 
     def start_and_kill_applier(self) -> None:
         """Starts the node and kills its first applier before it can open the database."""
@@ -197,15 +197,15 @@ class Bench:
         self.background = []
 
     def wait_answers(self, more: int) -> None:
-        until = time.monotonic() + WAIT_SECONDS_MAX
         goal = self.acknowledged + more
-        while self.acknowledged < goal:
+
+        def is_reached() -> bool:
             for writer in self.writers:
                 if writer.error is not None:
                     raise writer.error
-            if time.monotonic() > until:
-                raise AssertionError("too few responses:\n" + "\n".join(self.node.tail))
-            time.sleep(0.002)
+            return self.acknowledged >= goal
+
+        wait_until(is_reached, f"{more} responses", WAIT_SECONDS_MAX, pause=0.002)
 
     @property
     def acknowledged(self) -> int:

@@ -12,9 +12,9 @@ import pytest
 from kvnode.client.client import Client
 from kvnode.server.supervisor import RESTARTS_MAX, RESTARTS_SECONDS, Child
 from tests.support.cluster import Cluster, serving
-from tests.support.linear import wait_until
 from tests.support.node import Node
 from tests.support.process import descendants
+from tests.support.waiting import wait_until
 
 LATE = """
 import sys, time
@@ -66,7 +66,7 @@ def test_a_member_keeps_voting_while_its_gateway_keeps_crashing(tmp_path: Path) 
         before, killed = victim.process_ids(), [None]
         with Client(other.endpoint, timeout=60) as client:
             for _ in range(RESTARTS_MAX + 1):
-                wait_until("a gateway", lambda: victim.process_ids().get("gateway-0") not in killed)
+                wait_until(lambda: victim.process_ids().get("gateway-0") not in killed, "a gateway")
                 killed.append(victim.process_ids()["gateway-0"])
                 os.kill(killed[-1], signal.SIGSEGV)
                 client.put(b"k", b"v")      # needs both members

@@ -10,7 +10,6 @@ import contextlib
 import itertools
 import random
 import threading
-import time
 from pathlib import Path
 
 import grpc
@@ -18,6 +17,7 @@ import pytest
 
 from tests.faults.kills import FLAGS, kill_node, wait_restarted
 from tests.support.node import Node
+from tests.support.waiting import wait_until
 from tests.support.watch_stream import Kv, WatchStream, dial
 
 PREFIX, END = b"w/", b"w0"
@@ -93,10 +93,7 @@ class Watcher:
 
     def finish(self, revision: int) -> None:
         """Waits until the watcher has seen `revision`, then stops it."""
-        until = time.monotonic() + 30
-        while self.next <= revision:
-            assert time.monotonic() < until, f"stalled at revision {self.next} of {revision}"
-            time.sleep(0.01)
+        wait_until(lambda: self.next > revision)
         self.stopped = True
         self.thread.join(30)
 

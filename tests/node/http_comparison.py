@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 import json
-import time
 from collections.abc import Callable
 from typing import Any
+
+from tests.support.waiting import wait_until
 
 HEADERS = (
     "content-type", "allow", "access-control-allow-origin", "access-control-allow-methods",
@@ -18,8 +19,7 @@ Answer = tuple[int, dict[str, str], bytes]
 
 def wait_for_version(read: Callable[[], bytes]) -> None:
     """Waits for etcd to upgrade its storage version after startup. `read` fetches /version."""
-    while json.loads(read())["storage"] != "3.7.0":
-        time.sleep(0.05)
+    wait_until(lambda: json.loads(read())["storage"] == "3.7.0")
 
 
 def plain(value: Any) -> Any:

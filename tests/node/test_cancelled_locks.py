@@ -19,8 +19,8 @@ import pytest
 from kvnode.client.client import AsyncClient, Client
 from kvnode.proto.v3lock_pb2 import LockRequest
 from tests.support import websocket
-from tests.support.linear import wait_until
 from tests.support.node import CLI, Node
+from tests.support.waiting import wait_until
 
 PATHS = {
     "lock": ("/v3lockpb.Lock/Lock", "/v3/lock/lock"),
@@ -90,7 +90,7 @@ def stalled(node: Node) -> Iterator[None]:
 def cancel_while_writing(node: Node, start: Callable[[], Cancel]) -> None:
     with stalled(node):
         cancel = start()
-        wait_until("the proposal", lambda: is_proposing(node))
+        wait_until(lambda: is_proposing(node), "the proposal")
         cancel()
         is_proposing(node)      # gives the gateway time to notice
 
@@ -109,11 +109,11 @@ def test_a_waiter_leaves(
         revision, own = client.put(b"now").header.revision, 0 if stage == "grant" else lease.id
         if stage == "wait":
             cancel = start(node, kind, name, own)
-            wait_until("the key", lambda: count(client, name) == 2)
+            wait_until(lambda: count(client, name) == 2, "the key")
             cancel()
         else:
             cancel_while_writing(node, lambda: start(node, kind, name, own))
-        wait_until("a put and a delete", lambda: client.status().header.revision == revision + 2)
+        wait_until(lambda: client.status().header.revision == revision + 2, "a put and a delete")
         assert count(client, name) == 1
 
 
@@ -156,7 +156,7 @@ def test_the_command_leaves_at_a_signal(node: Node, client: Client, name: bytes,
     words = ["env", "--default-signal=HUP",     # the tests may run under nohup
              *CLI, "lock", name.decode(), "--ttl=600", "--endpoints", node.endpoint]
     with client.lock(name), subprocess.Popen(words, env=node.env) as command:
-        wait_until("the key", lambda: count(client, name) == 2)
+        wait_until(lambda: count(client, name) == 2, "the key")
         command.send_signal(kind)
         command.wait(60)
         assert count(client, name) == 1

@@ -17,9 +17,9 @@ from kvnode.client.client import Client
 from kvnode.proto import kvnodepb_pb2 as kvnodepb
 from kvnode.proto import rpc_pb2 as pb
 from tests.support.binding import HELLO, HELLO_OK, Binding, put
-from tests.support.linear import wait_until
 from tests.support.node import Node
 from tests.support.users import FLAGS, Server
+from tests.support.waiting import wait_until
 
 KEY = b"k" * 32
 
@@ -43,8 +43,8 @@ def test_a_signed_token_expires_in_every_spelling(tmp_path: Path) -> None:
             claims["exp"] = int(time.time()) + 1
             return statuses() == {Grpc.OK}
 
-        wait_until("a valid token", used_in_time)
-        wait_until("its end", lambda: time.time() >= claims["exp"])
+        wait_until(used_in_time, "a valid token")
+        wait_until(lambda: time.time() >= claims["exp"], "its end")
         assert statuses() == {Grpc.UNAUTHENTICATED}
 
 
@@ -62,8 +62,8 @@ def test_a_signed_token_expires_on_an_open_native_connection(tmp_path: Path) -> 
             binding.send(HELLO, hello.SerializeToString())
             return binding.receive()[0] == HELLO_OK
 
-        wait_until("a valid token", logged_in)
-        wait_until("its end", lambda: time.time() >= claims["exp"])
+        wait_until(logged_in, "a valid token")
+        wait_until(lambda: time.time() >= claims["exp"], "its end")
         binding.request((1, Kind.PUT, 0, put(b"k", b"v")))
         assert binding.receive()[-1][8] == Code.INVALID_AUTH_TOKEN
 

@@ -7,9 +7,8 @@ import json
 import os
 import signal
 import subprocess
-import threading
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
@@ -24,6 +23,7 @@ from tests.support.node import Node
 from tests.support.node_storage import metric
 from tests.support.outcomes import start
 from tests.support.process import send_signal
+from tests.support.waiting import wait_until
 
 SHAPES: dict[str, dict[str, str]] = {
     "unix": {},
@@ -54,16 +54,6 @@ def one(tmp_path: Path) -> Iterator[Node]:
     made.fsck()
 
 
-def until(condition: Callable[[], bool], seconds: float, every: float = 0.02) -> float:
-    """Polls until the condition holds and returns the elapsed seconds."""
-    began = time.monotonic()
-    pause = threading.Event()
-    while not condition():
-        assert time.monotonic() - began < seconds, "timed out waiting for the condition"
-        pause.wait(every)
-    return time.monotonic() - began
-
-
 @contextlib.contextmanager
 def stopped(node: Node, role: str) -> Iterator[None]:
     """Suspends one of the node's processes for the duration of the block."""
@@ -87,7 +77,7 @@ def test_expiry_deletes_all_keys_in_one_revision(node: Node) -> None:
         assert before.count == 4
         left = client.time_to_live(lease.id, keys=True)
         assert left.keys == [LONG, b"a", b"b"] and left.ttl in (1, 2) and left.granted_ttl == 2
-        until(lambda: client.range(b"\0", b"\0").count < 4, 10)
+        wait_until(lambda: client.range(b"\0", b"\0").count < 4)
         assert time.monotonic() - granted >= 2
         after = client.range(b"\0", b"\0")
         assert after.count == 1 and after.header.revision == before.header.revision + 1
@@ -102,9 +92,9 @@ def test_a_lease_that_expires_under_a_corrupt_alarm_ends_afterwards(one: Node) -
     with Client(one.endpoint, timeout=60) as client:
         lease = client.grant(2)
         client.alarms("ACTIVATE", "CORRUPT", lease.header.member_id)
-        until(lambda: metric(one, "etcd_debugging_server_lease_expired_total") > 0, 60)
+        wait_until(lambda: metric(one, "etcd_debugging_server_lease_expired_total") > 0)
         client.alarms("DEACTIVATE", "CORRUPT", lease.header.member_id)
-        until(lambda: client.time_to_live(lease.id).ttl == -1, 30)
+        wait_until(lambda: client.time_to_live(lease.id).ttl == -1)
 
 
 def test_basic_lease_operations(node: Node) -> None:
@@ -138,7 +128,7 @@ def test_clean_restart_preserves_remaining_ttls(one: Node) -> None:
         client.grant(30, 7)
         client.grant(30, 8)
         client.put(b"k", b"v", lease=7)
-        until(lambda: client.time_to_live(7).ttl <= 26, 10)
+        wait_until(lambda: client.time_to_live(7).ttl <= 26)
         client.keep_alive(8)
         left = [client.time_to_live(lease).ttl for lease in (7, 8)]
     one.stop()
@@ -160,7 +150,7 @@ def test_crash_preserves_checkpointed_ttls(one: Node, victim: str) -> None:
     with Client(one.endpoint) as client:
         client.grant(60, 7)
         client.put(b"k", b"v", lease=7)
-        until(lambda: client.time_to_live(7).ttl <= 55, 15)
+        wait_until(lambda: client.time_to_live(7).ttl <= 55)
         if victim == "node":
             one.kill()
             one.start()
@@ -171,7 +161,7 @@ def test_crash_preserves_checkpointed_ttls(one: Node, victim: str) -> None:
         assert client.keep_alive(7).ttl == 60
         client.grant(2, 9)
         client.put(b"n", b"v", lease=9)
-        until(lambda: client.get(b"n") is None, 10)
+        wait_until(lambda: client.get(b"n") is None)
 
 
 @pytest.mark.parametrize("role", [
@@ -196,13 +186,13 @@ def test_a_stalled_process_expires_nothing_early(tmp_path: Path, role: str) -> N
                 # Keep-alives do not need the applier, so they still succeed.
                 while time.monotonic() - began < 5:
                     assert all(client.keep_alive(lease).ttl == 2 for lease in leases)
-            until(lambda: time.monotonic() - began > 5, 10)
+            wait_until(lambda: time.monotonic() - began > 5)
         for ticket in pending:
             assert decode(Kind.LEASE_KEEP_ALIVE, ticket.result()).ttl == 2
         for lease in leases:
             assert client.keep_alive(lease).ttl == 2
         assert client.range(b"k", b"l").count == len(leases)
-        until(lambda: client.range(b"k", b"l").count == 0, 15)
+        wait_until(lambda: client.range(b"k", b"l").count == 0)
     node.fsck()
 
 
@@ -239,5 +229,5 @@ def test_a_hundred_thousand_leases_are_kept_alive(tmp_path: Path) -> None:
         assert figures["sent"] > 800_000
         with Client(node.endpoint, timeout=60) as client:
             # Without keep-alives, all leases expire at a limited rate.
-            print("expired after", until(lambda: len(client.leases().leases) == 0, 200, 1.0))
+            wait_until(lambda: not client.leases().leases, seconds=200, pause=1)
     node.fsck()

@@ -23,9 +23,9 @@ from tests.faults.disk_faults import why_not
 from tests.support.authority import Authority
 from tests.support.cluster import Cluster, serving
 from tests.support.http_requests import ask
-from tests.support.linear import wait_until
 from tests.support.node import Node
 from tests.support.process import free_ports
+from tests.support.waiting import wait_until
 
 SLOW = "request stats"
 EVERYTHING_IS_SLOW = "--warning-unary-request-duration=1ns"
@@ -46,7 +46,7 @@ class Log:
 
     def wait(self, message: str, **fields: object) -> dict[str, Any]:
         """Returns the line with these fields. Only a request that was resent may have several."""
-        wait_until(f"{message} {fields}", lambda: bool(self.lines(message, **fields)))
+        wait_until(lambda: bool(self.lines(message, **fields)), f"{message} {fields}")
         line, *others = self.lines(message, **fields)
         assert message == SLOW or not others
         return line
@@ -91,7 +91,7 @@ def test_every_door_names_client_keys_and_sizes(tmp_path: Path) -> None:
                 assert (read["user"], read["remote"]) == ("root", put["remote"])
                 assert read["response-bytes"] > (0 if "parts" in read else 1000)
         role_add = {"method": "/etcdserverpb.Auth/RoleAdd", "user": "root"}
-        wait_until("both lines", lambda: len(log.lines(SLOW, **role_add)) >= 2)
+        wait_until(lambda: len(log.lines(SLOW, **role_add)) >= 2, "both lines")
         log.wait(SLOW, key="json")
         log.wait(SLOW, key="signed", certificate="web")
         log.wait("added a user", author="web", author_kind="certificate")
@@ -115,8 +115,8 @@ def test_the_stage_follows_the_stopped_process(tmp_path: Path) -> None:
     with node, kvnode.Client(f"http://{node.address}", 60) as client, ThreadPoolExecutor() as pool:
         for role, stage, other in (("consensus", "committing", "applying"),
                                    ("applier", "applying", "committing")):
-            wait_until("a quiet node", lambda: log.path.read_text().count(stuck)
-                       == len(log.lines("writes are acknowledged again")))
+            wait_until(lambda: log.path.read_text().count(stuck)
+                       == len(log.lines("writes are acknowledged again")), "a quiet node")
             client.put("before", "")
             node.tail.clear()
             with stopped(node, role):
@@ -134,8 +134,9 @@ def slow_syncs(node: Node) -> Iterator[None]:
     with subprocess.Popen(["strace", "-f", "-qq", "-o/dev/null", f"-p{pid}", f"-etrace={calls}",
                            f"-einject={calls}:delay_exit=500000"]) as strace:
         try:
-            wait_until("strace", lambda: not any("TracerPid:\t0\n" in task.read_text() for task
-                                                 in Path(f"/proc/{pid}/task").glob("*/status")))
+            wait_until(lambda: not any("TracerPid:\t0\n" in task.read_text() for task
+                                       in Path(f"/proc/{pid}/task").glob("*/status")),
+                       "strace")
             yield
         finally:
             strace.terminate()
@@ -149,7 +150,7 @@ def test_a_slow_disk_and_a_slow_applier(tmp_path: Path) -> None:
 
     def stages(key: str) -> set[str]:
         """A native client may resend its request, and each copy gets a line."""
-        wait_until(key, lambda: bool(log.lines(SLOW, key=key)))
+        wait_until(lambda: bool(log.lines(SLOW, key=key)), key)
         return {line["stage"] for line in log.lines(SLOW, key=key)}
 
     with (node, kvnode.Client(f"http://{node.address}", 60) as grpc,
@@ -161,8 +162,8 @@ def test_a_slow_disk_and_a_slow_applier(tmp_path: Path) -> None:
             assert stages(f"{door}/disk") == {"committing"}
             with stopped(node, "applier"):
                 calls: list[Any] = [pool.submit(client.put, f"{door}/applier", "")]
-                wait_until("the commit", lambda: (now := grpc.status()).raft_index
-                           > now.raft_applied_index)
+                wait_until(lambda: (now := grpc.status()).raft_index > now.raft_applied_index,
+                           "the commit")
                 calls.append(pool.submit(client.get, f"{door}/read"))
                 with (kvnode.Client(f"http://{node.address}", 1.5) as impatient,
                       pytest.raises(UnavailableError)):
@@ -256,7 +257,7 @@ def test_every_member_logs_the_author(tmp_path: Path) -> None:
                 member = client.member_add([new.peer_url], learner=learner).member.id
                 new.start()
                 if learner:
-                    wait_until("the promotion", lambda id=member: promote(client, id))
+                    wait_until(lambda id=member: promote(client, id), "the promotion")
                 for log in logs:
                     log.wait("added member", member=f"{member:x}", author="root")
                     log.wait("promoted member", member=f"{member:x}",

@@ -23,10 +23,10 @@ from kvnode.client.client import Client
 from kvnode.proto import kvnodepb_pb2 as kvnodepb
 from kvnode.proto import rpc_pb2 as pb
 from tests.support.binding import HELLO, MESSAGE
-from tests.support.linear import wait_until
 from tests.support.metrics import values
 from tests.support.node import Node
 from tests.support.users import FLAGS, Server
+from tests.support.waiting import wait_until
 
 FLOOD = PASSWORDS_WAITING_MAX + 40
 COSTLY_HASH = base64.b64encode(b"$2a$10$" + b"." * 53).decode()
@@ -90,7 +90,7 @@ def test_root_logs_in_during_a_flood(
         senders = [connect(node, opened) for _ in range(connections)]
         for number in range(FLOOD):
             senders[number % connections](f"guess {number}")
-        wait_until("a full queue", lambda: count(node, "dropped") > dropped)
+        wait_until(lambda: count(node, "dropped") > dropped, "a full queue")
         checked = count(node, "refused")
         for endpoint in (node.endpoint, f"http://{node.address}"):
             with Client(endpoint, 30, user="root", password="pw") as root:

@@ -28,6 +28,7 @@ from tests.support.clock import Clock
 from tests.support.etcd import etcd_cluster, find, why_missing
 from tests.support.styles import STYLES, Target, run, targets
 from tests.support.tcp_proxy import TcpProxy
+from tests.support.waiting import async_wait_until
 
 GOAWAY = struct.pack(">BHBBIII", 0, 8, 7, 0, 0, 0x7FFFFFFF, 0)
 """An HTTP/2 GOAWAY frame with no error code, which lets open streams finish."""
@@ -102,8 +103,7 @@ def test_all_members_are_unreachable_for_ten_minutes(
             clock.run(400)
             members.cut()
             began, connections = clock(), members.connections
-            while clock() < began + 600 or not caplog.records:
-                await asyncio.sleep(0.1)
+            await async_wait_until(lambda: clock() >= began + 600 and caplog.records)
             clock.run(1)
             assert members.connections - connections < (clock() - began) * 1.1      # one per second
             # A busy machine can stall the client, which then restarts its count.
@@ -115,8 +115,8 @@ def test_all_members_are_unreachable_for_ten_minutes(
             writer.put("away/a", "after")
             back = monotonic()
             assert (await anext(watch)).kv.value == b"after"
-            while not (lease.alive and mirror.connected and mirror["away/a"] == b"after"):
-                await asyncio.sleep(0.01)
+            await async_wait_until(
+                lambda: lease.alive and mirror.connected and mirror["away/a"] == b"after")
             assert monotonic() < back + 6       # two seconds when the machine is not busy
             assert losses == [False]
 
@@ -165,8 +165,7 @@ def test_idle_watch_survives_a_compaction(
             while watch.revision <= now:    # ignore puts from before the watch was created
                 latest = writer.put("busy", "").revision
                 await asyncio.sleep(0.01)
-            while watch.revision < latest:
-                await asyncio.sleep(0.01)
+            await async_wait_until(lambda: watch.revision >= latest)
             members.refuses = True
             members.cut()
             writer.compact(latest)
@@ -187,8 +186,7 @@ def test_watch_starts_before_the_server_is_reachable(
             async with client.watch("early"):
                 pass
         first = asyncio.ensure_future(anext(client.watch("early", start_revision=revision)))
-        while members.connections < 5:
-            await asyncio.sleep(0.01)
+        await async_wait_until(lambda: members.connections >= 5)
         members.refuses = False
         assert (await first).kv.mod_revision == revision
 
@@ -372,8 +370,7 @@ def test_members_of_a_cluster_stop_and_lose_their_leader(style: str, tmp_path: P
                 for one in stopped:
                     os.kill(one.pid, signal.SIGCONT)
             async with asyncio.timeout(60):
-                while not (lease.alive and lock.held):
-                    await asyncio.sleep(0.1)
+                await async_wait_until(lambda: lease.alive and lock.held)
             await client.put("s/b", "", guard=lock, lease=lease)
             while (await anext(watch)).kv.key != b"s/b":
                 pass

@@ -19,6 +19,7 @@ from kvnode.client import conditions
 from kvnode.client.client import AsyncClient, Client
 from tests.support.etcd import find
 from tests.support.styles import STYLES, Target, run, targets
+from tests.support.waiting import async_wait_until
 
 Case = Callable[[Any], Awaitable[None]]
 
@@ -44,12 +45,6 @@ def ctl(server: Target, *words: str) -> subprocess.Popen[str]:
     assert program is not None
     return subprocess.Popen(
         [program, "--endpoints", server.etcd_address, *words], stdout=subprocess.PIPE, text=True)
-
-
-async def until(condition: Callable[[], bool]) -> None:
-    """Polls until the condition holds."""
-    while not condition():
-        await asyncio.sleep(0.01)
 
 
 def test_client_can_be_closed_before_its_resources(server: Target) -> None:
@@ -209,7 +204,7 @@ def test_a_lease(play: Callable[[Case], None]) -> None:
 
         async with client.lease(3, on_lost=lost.append) as lease:
             await client.revoke(lease)
-            await until(lambda: bool(lost))     # detected by the next renewal, after a second
+            await async_wait_until(lambda: lost)  # detected by the next renewal, after a second
             assert lease.lost and not lease.alive
 
     play(case)

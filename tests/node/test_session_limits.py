@@ -17,9 +17,9 @@ from kvnode.proto import rpc_pb2 as pb
 from kvnode.proto.kvnodepb_pb2 import TxnBatch
 from tests.oracle.requests import Put
 from tests.support.binding import Binding
-from tests.support.linear import wait_until
 from tests.support.node import Node
 from tests.support.users import FLAGS, Server
+from tests.support.waiting import wait_until
 
 # Each item has one empty operation, which needs no permission. The refusals take 3.8 KB.
 REFUSED = TxnBatch(txns=[pb.TxnRequest(success=[{}])] * 1300).SerializeToString()
@@ -64,13 +64,13 @@ def test_root_ends_sessions_and_nospace_clears(tmp_path: Path) -> None:
         fill(node, "al", 3, 60)
         with (Client(node.endpoint, user="root", password="pw") as root,
               Client(node.endpoint, user="al", password="pw") as al):
-            wait_until("NOSPACE is raised", lambda: root.alarms().alarms)
+            wait_until(lambda: root.alarms().alarms, "NOSPACE is raised")
             with pytest.raises(RequestError, match="permission denied"):
                 al.end_sessions(None)
             command = [sys.executable, "-m", "kvnode", "session", "end", "al", "--user=root:pw",
                        f"--endpoints=http://{node.address}"]
             assert subprocess.check_output(command, timeout=60) == b"Sessions ended: 3\n"
-            wait_until("NOSPACE is cleared", lambda: not root.alarms().alarms)
+            wait_until(lambda: not root.alarms().alarms, "NOSPACE is cleared")
             revision = root.put("k", "v").header.revision
             assert root.end_sessions(None).ended == 1
             assert root.put("k", "v").header.revision == revision + 1
@@ -85,7 +85,7 @@ def test_a_write_that_the_gateway_resent_stays_in_doubt(tmp_path: Path) -> None:
         binding.hello(want=True)
         for n in sequences:
             binding.request((n, Kind.PUT, n, put))
-            wait_until("the put is executed", lambda n=n: other.range("k").header.revision > n)
+            wait_until(lambda n=n: other.range("k").header.revision > n, "the put is executed")
         assert other.end_sessions(None).ended == 1
         node.kill_process("applier")
         (failed,) = (code for n in sequences if (code := binding.answer(n).code))

@@ -25,9 +25,9 @@ from tests.support import h2_client
 from tests.support.catch_up import fill as fill_log
 from tests.support.catch_up import generation, short_log_cluster
 from tests.support.cluster import serving
-from tests.support.linear import wait_until
 from tests.support.node import Node
 from tests.support.process import memory
+from tests.support.waiting import wait_until
 
 MIB = 1 << 20
 SECONDS = 120
@@ -62,7 +62,7 @@ def gateway(node: Node) -> int:
 
 
 def wait_unpinned(node: Node) -> None:
-    wait_until("the gateway's transactions end", lambda: gateway(node) not in pinning(node))
+    wait_until(lambda: gateway(node) not in pinning(node), "the gateway's transactions end")
 
 
 def spools(node: Node) -> list[int]:
@@ -150,8 +150,8 @@ def test_compaction_and_defragmentation(tmp_path: Path, env: dict[str, str]) -> 
         assert client.range(b"before/", prefix=True).count == 0
         assert download.finish(tmp_path / "b") == expected
         state = node.data_dir / "member" / "state"
-        wait_until("old generations are deleted", lambda: len(list(state.glob("*/data.mdb"))) == 1)
-        wait_until("the spool is closed", lambda: not spools(node))
+        wait_until(lambda: len(list(state.glob("*/data.mdb"))) == 1, "old generations are deleted")
+        wait_until(lambda: not spools(node), "the spool is closed")
 
 
 @PHASES
@@ -162,7 +162,7 @@ def test_growth_of_the_database(tmp_path: Path, env: dict[str, str]) -> None:
         pids = node.process_ids()
         put_mib(client, b"during", 2 * DATA_MIB)
         (data,) = (node.data_dir / "member" / "state").glob("*/data.mdb")
-        wait_until("the file outgrows the database", lambda: data.stat().st_size > 24 * MIB)
+        wait_until(lambda: data.stat().st_size > 24 * MIB, "the file outgrows the database")
         put_mib(client, b"after", 1)
         assert client.range(b"during/", prefix=True, count_only=True).count == 2 * DATA_MIB
         assert download.finish(tmp_path / "b") == expected
@@ -186,7 +186,7 @@ def test_a_snapshot_from_the_leader(tmp_path: Path, env: dict[str, str]) -> None
                 client.compact(client.put(b"after").header.revision, physical=True)
             finally:
                 follower.kill_process("consensus")      # which loses the entries sent meanwhile
-        wait_until("the snapshot is installed", lambda: generation(follower) > before)
+        wait_until(lambda: generation(follower) > before, "the snapshot is installed")
         with Client(follower.endpoint, timeout=SECONDS) as client:
             assert client.get(b"after") is not None
         assert download.finish(tmp_path / "b") == expected
@@ -218,7 +218,7 @@ def test_a_killed_gateway_pins_nothing(tmp_path: Path) -> None:
             client.put(b"for the next flush")
             return dead not in pinning(node)
 
-        wait_until("the dead reader is removed", removed)
+        wait_until(removed, "the dead reader is removed")
 
 
 @SLOW
@@ -229,7 +229,7 @@ def test_unread_bytes_are_on_disk_until_the_client_leaves(tmp_path: Path) -> Non
         wait_unpinned(node)
         assert sum(spools(node)) > (2 * DATA_MIB - 5) * MIB
         download.close()
-        wait_until("the spool is closed", lambda: not spools(node))
+        wait_until(lambda: not spools(node), "the spool is closed")
 
 
 @SLOW
@@ -242,7 +242,7 @@ def test_a_stalled_save_gives_way_only_to_a_new_one(tmp_path: Path) -> None:
                 downloads.append(Save(node))
             return len(downloads) > EXPORTS_MAX
 
-        wait_until("another save starts", starts)
+        wait_until(starts, "another save starts")
         files, errors = set(), []
         for number, download in enumerate(downloads):
             try:
@@ -268,7 +268,7 @@ def disk(tmp_path: Path) -> Iterator[Path]:
 def test_a_save_needs_no_disk_space(tmp_path: Path, disk: Path) -> None:
     with loaded(disk, {}) as (node, _):
         expected = Save(node).finish(tmp_path / "a")
-        wait_until("the spool is closed", lambda: not spools(node))
+        wait_until(lambda: not spools(node), "the spool is closed")
         filler = fill(disk, 0)
         assert Save(node).finish(tmp_path / "b") == expected
         filler.unlink()
@@ -311,7 +311,7 @@ def test_a_full_disk_gets_the_spool_back(tmp_path: Path, disk: Path) -> None:
     with loaded(disk, {}) as (node, _):
         download, _ = paused(node, {}, tmp_path / "a")
         filler = fill(disk, 15 * MIB)
-        wait_until("the spool is closed", lambda: not spools(node))
+        wait_until(lambda: not spools(node), "the spool is closed")
         with pytest.raises(FailedError, match="disk is almost full"):
             download.finish(tmp_path / "b")
         filler.unlink()

@@ -23,10 +23,10 @@ from kvnode.proto.v3lock_pb2 import LockRequest, UnlockRequest
 from tests.support.authority import Authority, client_context
 from tests.support.binding import Binding, put, watch
 from tests.support.http_requests import ask
-from tests.support.linear import wait_until
 from tests.support.node import Node
 from tests.support.process import free_ports
 from tests.support.users import FLAGS, Server, both
+from tests.support.waiting import wait_until
 
 HERE = (Stamp.ADDRESS, "127.0.0.1")
 PUBLISH, REVISION_AT = Kind.PUBLISH.request.rpc, Kind.REVISION_AT.request.rpc
@@ -79,7 +79,7 @@ def post(node: Node, path: str, **fields: Any) -> Any:
 def put_later(server: Server, key: bytes, value: bytes) -> Any:
     """Puts a key in a millisecond of its own, and returns it with its stamp."""
     now = time.time()
-    wait_until("the next millisecond", lambda: time.time() > now + 0.001)
+    wait_until(lambda: time.time() > now + 0.001, "the next millisecond")
     server.done("KV/Put", pb.PutRequest(key=key, value=value))
     return server.done("KV/Range", pb.RangeRequest(key=key, stamps=True)).kvs[0]
 

@@ -25,6 +25,7 @@ from tests.support.binding import WATCH, Binding, watch
 from tests.support.metrics import values
 from tests.support.node import Node
 from tests.support.users import FLAGS, Server, both
+from tests.support.waiting import wait_until
 
 
 class AuthNode(Server):
@@ -148,10 +149,7 @@ def test_a_lease_expires(server: AuthNode) -> None:
     """Entries that the node proposes itself have no user and bypass permission checks."""
     server.done("Lease/LeaseGrant", pb.LeaseGrantRequest(ID=9, TTL=1), "al")
     assert isinstance(server.put("al", lease=9), Message)
-    until = time.monotonic() + 60
-    while server.done("KV/Range", pb.RangeRequest(key=b"k"), "al").count:
-        assert time.monotonic() < until
-        time.sleep(0.05)
+    wait_until(lambda: not server.done("KV/Range", pb.RangeRequest(key=b"k"), "al").count)
 
 
 def test_alarm_is_raised_and_cleared(tmp_path: Path) -> None:
@@ -164,9 +162,7 @@ def test_alarm_is_raised_and_cleared(tmp_path: Path) -> None:
             assert time.monotonic() < until
         gone = server.done("KV/DeleteRange", pb.DeleteRangeRequest(key=b"k"), "al")
         server.done("KV/Compact", pb.CompactionRequest(revision=gone.header.revision))
-        while server.put("al") == full:
-            assert time.monotonic() < until
-            time.sleep(0.05)
+        wait_until(lambda: server.put("al") != full)
 
 
 # --- attacks from etcd's security advisories, over every protocol ---------------------------------

@@ -38,9 +38,9 @@ from tests.releases.stored import Step, node_on, numbers, play, replay
 from tests.support.archives import ArchiverProcess, wait_archived
 from tests.support.binding import Binding
 from tests.support.copiers import copiers
-from tests.support.linear import wait_until
 from tests.support.node import Node
 from tests.support.paths import DATA
+from tests.support.waiting import wait_until
 
 FLAGS = "--flush-interval=1h", "--wal-segment-bytes=64KiB"
 LEASES = {"flushed": 100, "logged": 200}
@@ -166,7 +166,7 @@ def write_keys(node: Node, round: str) -> tuple[int, int]:
         user.do(Kind.TXN_BATCH, txns=[{"success": [{"request_put": put("txn")}]}])
         user.do(Kind.LEASE_GRANT, ID=1, TTL=2)
         last = user.do(Kind.PUT, **put("expired", lease=1)).header.revision
-        wait_until("expiry", lambda: not user.do(Kind.RANGE, key=key_of(round, "expired")).count)
+        wait_until(lambda: not user.do(Kind.RANGE, key=key_of(round, "expired")).count, "expiry")
         return user.session, last + 1
 
 

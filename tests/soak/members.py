@@ -13,10 +13,10 @@ from kvnode.client.credentials import Credentials
 from tests.soak.evidence import Evidence, Log
 from tests.support.authority import Authority
 from tests.support.cluster import SETTLE_SECONDS, Cluster
-from tests.support.linear import wait_until
 from tests.support.node import Node
 from tests.support.process import free_ports
 from tests.support.tcp_proxy import TcpProxy
+from tests.support.waiting import wait_until
 
 LINK = {"bytes_per_second": 20e6 / 8, "round_trip": 0.03}
 PASSWORD = "secret"
@@ -110,7 +110,7 @@ class Members(Cluster):
                         found.append(node)
             return bool(found)
 
-        wait_until("the cluster has a leader", is_found, SETTLE_SECONDS)
+        wait_until(is_found, "the cluster has a leader", SETTLE_SECONDS)
         return found[0]
 
     def move_leader(self, leader: Node, to: Node) -> Node:

@@ -23,9 +23,9 @@ from kvnode.client.results import KeyValue
 from kvnode.etcd_files.buckets import fill_store
 from kvnode.storage.store import create_generation
 from tests.support.http_requests import ask
-from tests.support.linear import wait_until
 from tests.support.node import CLI
 from tests.support.process import Server, free_ports
+from tests.support.waiting import wait_until
 
 Row = tuple[bytes, bytes, int, int, int, int]
 
@@ -83,7 +83,7 @@ def wait_archived(archive: Archive, client: Client) -> Period:
         return any(one.cluster == f"{header.cluster_id:x}" and one.last >= header.revision
                    and one.end_ms > max(now_ms, one.start_ms) for one in found)
 
-    wait_until(f"revision {header.revision} is archived", is_archived, 90)
+    wait_until(is_archived, f"revision {header.revision} is archived", 90)
     return found[0]
 
 

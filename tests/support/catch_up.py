@@ -4,8 +4,7 @@ from __future__ import annotations
 
 import json
 import os
-import time
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from pathlib import Path
 
 from kvnode.client.client import Client
@@ -13,6 +12,7 @@ from kvnode.storage.layout import RECEIVED
 from kvnode.storage.log.state import parse_name
 from tests.support.cluster import Cluster, applied
 from tests.support.node import Node
+from tests.support.waiting import wait_until
 
 KEPT_BYTES = 256 * 1024
 FLAGS = ("--flush-interval", "200ms", "--wal-segment-bytes", "65536")
@@ -47,13 +47,6 @@ def first_index(node: Node) -> int:
 
 def generation(node: Node) -> int:
     return int((node.data_dir / "member" / "state" / "CURRENT").read_text())
-
-
-def wait_until(done: Callable[[], bool]) -> None:
-    until = time.monotonic() + WAIT_SECONDS_MAX
-    while not done():
-        assert time.monotonic() < until
-        time.sleep(0.01)
 
 
 def received(node: Node) -> int:

@@ -15,7 +15,7 @@ import threading
 import time
 import urllib.error
 import urllib.request
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Self
@@ -119,17 +119,6 @@ def disarm(node: Node) -> None:
                 memberID=active.memberID, alarm=active.alarm,
             )
             alarm(body.SerializeToString(), timeout=20)
-
-
-def wait(done: Callable[[], bool], seconds: float = REPAIR_SECONDS_MAX) -> None:
-    """Polls until `done` returns true, retrying on gRPC errors."""
-    until = time.monotonic() + seconds
-    while True:
-        with contextlib.suppress(grpc.RpcError):
-            if done():
-                return
-        assert time.monotonic() < until
-        time.sleep(POLL_SECONDS)
 
 
 class Watcher(threading.Thread):

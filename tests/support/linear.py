@@ -29,7 +29,7 @@ import random
 import subprocess
 import threading
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from dataclasses import dataclass, field
 from typing import Any
 
@@ -52,6 +52,7 @@ from kvnode.proto import rpc_pb2 as rpcpb
 from tests.support.etcd import find
 from tests.support.events import Follower, wrong_events
 from tests.support.outcomes import start_all, wait_all
+from tests.support.waiting import wait_until
 
 KEYS = 8
 PAUSE = 0.004
@@ -368,11 +369,9 @@ class Load:
 
     def wait(self, more: int = 150, seconds: float = 60) -> None:
         """Waits until `more` additional operations have completed."""
-        until, goal = time.monotonic() + seconds, self.answered + more
-        wait_until(
-            f"{more} responses", lambda: self.raise_error() or self.answered >= goal,
-            until - time.monotonic(),
-        )
+        goal = self.answered + more
+        wait_until(lambda: self.raise_error() or self.answered >= goal,
+                   f"{more} responses", seconds)
 
     def raise_error(self) -> None:
         for thread in self.threads:
@@ -439,11 +438,3 @@ class Load:
                     "revision": revision, "shown": True, "found": shown(there.get(key, ())),
                 }
                 self.history.lines.append(note)
-
-
-def wait_until(what: str, done: Callable[[], Any], seconds: float = 30) -> None:
-    """Polls until `done` returns true."""
-    until = time.monotonic() + seconds
-    while not done():
-        assert time.monotonic() < until, f"timed out after {seconds:.0f} s: {what}"
-        time.sleep(0.01)

@@ -23,6 +23,7 @@ from kvnode.storage.flushed import applied_position
 from kvnode.storage.layout import current_generation
 from kvnode.storage.store import open_database, open_for_read
 from kvnode.storage.table_registry import TableRegistry
+from tests.support.waiting import wait_until
 
 if TYPE_CHECKING:
     from tests.support.node import Node
@@ -115,7 +116,5 @@ def changed_tables(node: Node) -> dict[int, int]:
 
 def wait_flushed(node: Node) -> None:
     """Waits until all that the node has applied so far is read from its database."""
-    tables, until = changed_tables(node), time.monotonic() + WAIT_SECONDS_MAX
-    while tables.keys() & changed_tables(node):
-        assert time.monotonic() < until, "the tables were not flushed"
-        time.sleep(0.005)
+    tables = changed_tables(node)
+    wait_until(lambda: not tables.keys() & changed_tables(node), "the tables are flushed")

@@ -3,13 +3,10 @@
 from __future__ import annotations
 
 import contextlib
-import time
-from collections.abc import Callable
 
 import grpc
 
 from kvnode.proto import rpc_pb2 as rpcpb
-from tests.support.cluster import SETTLE_SECONDS
 from tests.support.node import Node
 
 
@@ -33,13 +30,6 @@ def add(node: Node, url: str, learner: bool = False) -> rpcpb.MemberAddResponse:
 def remove(node: Node, member: int) -> rpcpb.MemberRemoveResponse:
     request = rpcpb.MemberRemoveRequest(ID=member)
     return call(node, "Cluster/MemberRemove", request, rpcpb.MemberRemoveResponse)
-
-
-def wait(what: Callable[[], bool]) -> None:
-    until = time.monotonic() + SETTLE_SECONDS
-    while not what():
-        assert time.monotonic() < until
-        time.sleep(0.02)
 
 
 def votes(node: Node, name: str) -> bool:

@@ -8,6 +8,7 @@ import time
 from kvnode.net.peer_frames import PeerFrame, incarnation_of
 from kvnode.net.peer_header import Incoming
 from kvnode.net.peer_sockets import PeerSockets
+from tests.support.waiting import wait_until
 
 CLUSTER = 7
 FIRST_START = incarnation_of(1, 1)
@@ -28,8 +29,5 @@ def wait(net: PeerSockets, count: int = 1) -> list[Incoming]:
 
 def send(net: PeerSockets, member: int, payload: bytes, urgent: bool = False) -> None:
     """Sends once the peer is connected."""
-    end = time.monotonic() + SECONDS_MAX
-    while not net.send(member, PeerFrame.MESSAGE, payload, urgent):
-        assert time.monotonic() < end
-        # `net` stays readable until `receive`. Waiting for it would spin, and starve other threads.
-        time.sleep(0.005)
+    # `net` stays readable until `receive`. Waiting for it would spin, and starve other threads.
+    wait_until(lambda: net.send(member, PeerFrame.MESSAGE, payload, urgent))

@@ -28,9 +28,9 @@ from kvnode.cli.main import run
 from kvnode.client.client import Client
 from tests.support.archives import Following, hurry, live, restored
 from tests.support.etcd import Etcd, find, why_missing
-from tests.support.linear import wait_until
 from tests.support.node import Node
 from tests.support.paths import ROOT
+from tests.support.waiting import wait_until
 
 needs_etcd = pytest.mark.skipif(find("etcd", build=False) is None, reason=why_missing())
 
@@ -146,7 +146,7 @@ def test_a_lease_ends_although_its_lookup_has_failed(
 def test_two_archivers_write_one_history(url: str, client: Client, archive: Archive) -> None:
     with Following(archive, url) as one, Following(archive, url) as other:
         first = one.wait(client).last
-        wait_until("both follow", lambda: one.log and other.log)
+        wait_until(lambda: one.log and other.log, "both follow")
         for number in range(60):
             client.put(f"key{number % 7}", str(number))
             time.sleep(0.004)
@@ -211,23 +211,23 @@ def test_a_stalled_bucket_stops_the_reading_and_raises_the_lag(
         archiver = following.archiver
         following.wait(client)
         idle_since = time.monotonic()
-        wait_until("an idle cluster has no lag",
-                   lambda: archiver.lag() < (time.monotonic() - idle_since) / 3)
+        wait_until(lambda: archiver.lag() < (time.monotonic() - idle_since) / 3,
+                   "an idle cluster has no lag")
         storage.works.clear()
         try:
-            wait_until("the lag rises", lambda: storage.hangs.is_set() and archiver.lag() > 0.5)
+            wait_until(lambda: storage.hangs.is_set() and archiver.lag() > 0.5, "the lag rises")
             for number in range(100):
                 last = client.put(f"key{number % 5}", bytes(40_000)).revision
             stalled_at = time.monotonic()
             assert archiver._follower
             events = archiver._follower.events
-            wait_until("the buffer is full", lambda: events.size >= 50_000)
-            wait_until("the lag rises", lambda: time.monotonic() > stalled_at + 0.3)
+            wait_until(lambda: events.size >= 50_000, "the buffer is full")
+            wait_until(lambda: time.monotonic() > stalled_at + 0.3, "the lag rises")
             assert events.last < last and archiver.lag() > 0.8
         finally:
             storage.works.set()
         following.wait(client)
-        wait_until("the lag falls", lambda: archiver.lag() < time.monotonic() - stalled_at)
+        wait_until(lambda: archiver.lag() < time.monotonic() - stalled_at, "the lag falls")
     assert restored(following.archive) == live(client)
     assert len(list_periods(following.archive)) == 1
 
@@ -257,7 +257,7 @@ def test_a_stuck_watch_raises_the_lag_and_is_replaced(
         stuck.set()
         client.put("hidden", "1")
         written_at, written_ms = time.monotonic(), moment()
-        wait_until("time passes", lambda: time.monotonic() > written_at + 0.4)
+        wait_until(lambda: time.monotonic() > written_at + 0.4, "time passes")
         assert following.archiver.lag() > 0.4
         (period,) = list_periods(archive)
         assert period.last == last and period.end_ms < written_ms
@@ -293,7 +293,7 @@ def test_a_change_of_users_takes_a_snapshot(url: str, client: Client, archive: A
     with Following(archive, url) as following:
         following.wait(client)
         client.role_add("reader")
-        wait_until("a second snapshot", lambda: len(archive.backups()) == 2)
+        wait_until(lambda: len(archive.backups()) == 2, "a second snapshot")
     client.role_delete("reader")
 
 
@@ -351,12 +351,12 @@ def test_etcd_is_rewound_under_the_same_cluster_id(
             for number in range(count):
                 client.put(f"key{number}", value)
             with Following(writer, url) as following:
-                wait_until("a snapshot", lambda: len(writer.backups()) == len(states) + 1)
+                wait_until(lambda: len(writer.backups()) == len(states) + 1, "a snapshot")
                 following.wait(client)
                 states.append((moment(), live(client)))
                 following.wait(client)
         shutil.rmtree(tmp_path / "etcd")
-        wait_until("a snapshot gets another second", lambda: time.time() > states[0][0] / 1000 + 1)
+        wait_until(lambda: time.time() > states[0][0] / 1000 + 1, "a snapshot gets another second")
     assert restored(reader) == states[-1][1]
     assert restored(reader, time_ms=states[0][0]) == states[0][1]
     assert restored(reader, time_ms=states[1][0]) == states[1][1]

@@ -24,10 +24,10 @@ from tests.deploy.kubernetes import SECONDS_MAX, ApiServer, Namespace
 from tests.support.archives import ArchiverProcess, live, restored, wait_archived
 from tests.support.cluster import Cluster
 from tests.support.etcd import Etcd, find, why_missing
-from tests.support.linear import wait_until
 from tests.support.node import Node
 from tests.support.paths import ROOT
 from tests.support.s3 import s3_bucket
+from tests.support.waiting import wait_until
 
 
 @pytest.mark.slow(seconds=10)
@@ -51,7 +51,7 @@ def test_the_documented_commands_work(
             at_ms, expected = wait_archived(archive, client).end_ms, live(client)
             client.delete("key")
             wait_archived(archive, client)
-            wait_until("the lag is small", lambda: archiver.lag() < 5)
+            wait_until(lambda: archiver.lag() < 5, "the lag is small")
         assert run(listing) == run([*verify[:-1], url]) == 0
         assert run([time_text(at_ms) if word.startswith("2027") else word for word in restore]) == 0
     with Node(tmp_path / "restored") as node, Client(f"http://{node.address}") as client:
@@ -81,8 +81,9 @@ def test_two_archivers_are_killed_while_they_prune(tmp_path: Path) -> None:
                         assert restored(archive, revision=oldest) == live(client, oldest)
                     except NotArchivedError:    # pruning was faster
                         assert list_periods(archive)[0].first > oldest
-            wait_until("it has pruned", lambda: any(
-                "files of history" in line for one in archivers for line in list(one.tail)), 90)
+            wait_until(lambda: any(
+                "files of history" in line for one in archivers for line in list(one.tail)),
+                       "it has pruned", 90)
             wait_archived(archive, client)
         finally:
             for archiver in archivers:
@@ -159,7 +160,7 @@ def test_kubernetes_gets_a_deleted_namespace_back(tmp_path: Path) -> None:
 
     def start_api_server() -> None:
         server.start(SECONDS_MAX)
-        wait_until("the API server is ready", server.is_ready, SECONDS_MAX)
+        wait_until(server.is_ready, "the API server is ready", SECONDS_MAX)
 
     try:
         cluster.start()
@@ -170,8 +171,8 @@ def test_kubernetes_gets_a_deleted_namespace_back(tmp_path: Path) -> None:
         shop.kubectl("create", "deployment", "web", "--image=nginx")
         shop.kubectl("create", "service", "clusterip", "web", "--tcp=80")
         seen = [everything(server)]
-        wait_until("the API server has settled",
-                   lambda: seen.append(everything(server)) or seen[-1] == seen[-2], SECONDS_MAX)
+        wait_until(lambda: seen.append(everything(server)) or seen[-1] == seen[-2],
+                   "the API server has settled", SECONDS_MAX)
         time.sleep(2)
         second_before = time_text((int(time.time()) - 1) * 1000 + 999)
         # No controller runs, so the test empties and finalizes the namespace as that would.

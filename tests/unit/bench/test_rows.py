@@ -17,7 +17,7 @@ from bench.publish import FAILOVERS, README_ROWS, publish
 from bench.rows import ROOT, Options, Row, read_rows, save_rows
 from bench.servers import Side, alternate, both_running, stop_filled, take_turns
 from tests.support.etcd import find, why_missing
-from tests.support.linear import wait_until
+from tests.support.waiting import wait_until
 
 
 @pytest.mark.parametrize(("row", "end"), [
@@ -66,8 +66,8 @@ def test_only_the_measured_side_runs(tmp_path: Path) -> None:
                    for pid in side.node.pids())
 
     def turn(own: Side) -> None:
-        wait_until("only the other side is paused",
-                   lambda: all(paused(side) == (side is not own) for side in sides))
+        wait_until(lambda: all(paused(side) == (side is not own) for side in sides),
+                   "only the other side is paused")
 
     with both_running(Options(1, 1, 1, tmp_path / "files", other_build=ROOT)) as sides:
         take_turns(2, sides, turn)

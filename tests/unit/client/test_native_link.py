@@ -19,11 +19,11 @@ from kvnode.client.results import PutResult
 from kvnode.conformance.faults import drop, drop_and_cut
 from kvnode.conformance.proxy import Message
 from kvnode.proto.kvnodepb_pb2 import SessionClose
-from tests.support.linear import wait_until
 from tests.support.node import Node
 from tests.support.outcomes import Outcome, call_all, error_of, outcome_of, start, start_all
 from tests.support.process import free_ports
 from tests.support.proxied import Member, proxied
+from tests.support.waiting import wait_until
 
 SECONDS = 60
 QUICK = {"heartbeat_ms": 75}
@@ -108,7 +108,7 @@ def test_credit_is_respected(member: Member, client: Client, store: Client) -> N
 def test_responses_may_arrive_in_any_order(member: Member, client: Client, store: Client) -> None:
     member.held_kinds = {Kind.PUT}
     pending = start_all(client, puts(10))
-    wait_until("the responses", lambda: len(member.held) >= 10)
+    wait_until(lambda: len(member.held) >= 10, "the responses")
     assert not any(one.done() for one in pending)
     member.release()
     revisions = [PutResult.decode(one.result()).revision for one in pending]
@@ -202,7 +202,7 @@ def test_deadline_leaves_the_outcome_unknown(member: Member, client: Client) -> 
         client.put("k", "2", timeout=0.3)
     with pytest.raises(UnavailableError, match="nothing was changed"):
         client.get("k", timeout=0.05)
-    wait_until("the read", lambda: member.requests(Kind.RANGE))
+    wait_until(lambda: member.requests(Kind.RANGE), "the read")
     member.proxy.writes[put_request("k", "2")].answered = True      # the client has given it up
     member.mute = False
     client.put("later", "works")
@@ -254,7 +254,7 @@ def test_a_write_that_is_given_up_between_two_attempts_stays_in_doubt(
     hellos = len(member.hellos())
     member.losses, member.hello_error = [drop_and_cut], (Code.STOPPED, b"stopping")
     pending = start(client, *puts(1)[0])
-    wait_until("the next connection", lambda: len(member.hellos()) > hellos)
+    wait_until(lambda: len(member.hellos()) > hellos, "the next connection")
     client.close()
     assert outcome_of(pending) is Outcome.UNKNOWN and writes(store) == 2
 
@@ -290,7 +290,7 @@ def test_a_session_is_opened_with_the_first_write(
     # A pending read continues on the connection that has the session.
     member.held_kinds = {Kind.RANGE}
     read = start(client, Kind.RANGE, range_request("k"))
-    wait_until("the response", lambda: member.held)
+    wait_until(lambda: member.held, "the response")
     client.put("k")
     member.release()
     read.result()
@@ -361,7 +361,7 @@ def test_a_member_that_is_down_does_not_count_as_a_refusal(members: list[Member]
     late.hello_error = (Code.STOPPED, b"starting")
     with connect(late, learner) as client:
         pending = start(client, Kind.RANGE, range_request("k"))
-        wait_until("three refusals", lambda: len(learner.refusals) <= 497)
+        wait_until(lambda: len(learner.refusals) <= 497, "three refusals")
         late.hello_error = None
         pending.result()
 
@@ -381,7 +381,7 @@ def test_a_refused_read_does_not_abort_a_write_without_a_session(members: list[M
     first.held_kinds = {Kind.PUT}
     with connect(first, second, session=False) as client:
         write = start(client, *puts(1)[0])
-        wait_until("the response", lambda: first.held)
+        wait_until(lambda: first.held, "the response")
         first.refusals = [Code.NO_LEADER] * 3
         # The client stays connected and backs off until the write's response arrives.
         began = time.monotonic()
@@ -404,7 +404,7 @@ def test_the_reason_for_a_late_response_is_reported(
 
     member.announced = QUICK | {"leader": leader}
     member.losses = [drop] * 1000
-    wait_until("the reason", is_reported)
+    wait_until(is_reported, "the reason")
 
 
 def test_first_endpoint_down(member: Member) -> None:
@@ -433,7 +433,7 @@ def test_a_node_that_comes_back_but_is_not_ready_is_reported(
 
     client.put("k", "1")
     member.losses, member.hello_error = [drop_and_cut], (Code.STOPPED, b"starting")
-    wait_until("the reason", is_reported)
+    wait_until(is_reported, "the reason")
 
 
 def test_a_refused_hello_is_reported(member: Member) -> None:
@@ -459,7 +459,7 @@ def test_heartbeats_while_waiting(member: Member, client: Client) -> None:
     member.announced = {"heartbeat_ms": 250}
     member.held_kinds = {Kind.DEFRAG}
     pending = start(client, Kind.DEFRAG)
-    wait_until("three PINGs", lambda: member.held and len(member.sent(Opcode.PING)) >= 3)
+    wait_until(lambda: member.held and len(member.sent(Opcode.PING)) >= 3, "three PINGs")
     member.release()
     pending.result()
     assert len(member.requests(Kind.DEFRAG)) == 1
@@ -483,7 +483,7 @@ def test_close_ends_the_session_and_sends_goodbye(member: Member, client: Client
     session = session_of(client)
     client.close()
     client.close()
-    wait_until("GOODBYE", lambda: member.sent(Opcode.GOODBYE))
+    wait_until(lambda: member.sent(Opcode.GOODBYE), "GOODBYE")
     assert [frame.session for frame in member.sent(Opcode.GOODBYE)] == [session]
     [request] = member.requests(Kind.SESSION_CLOSE)
     assert SessionClose.FromString(request.body).session == session
@@ -501,7 +501,7 @@ def test_close_sends_no_request_during_a_handshake(member: Member, client: Clien
 
     member.losses = [cut_and_fall_silent]
     start(client, Kind.RANGE, range_request("k"))
-    wait_until("the next connection", lambda: len(member.hellos()) > hellos)
+    wait_until(lambda: len(member.hellos()) > hellos, "the next connection")
     client.close()      # the referee checks it
     assert not member.requests(Kind.SESSION_CLOSE)
 
@@ -510,7 +510,7 @@ def test_fork_opens_a_connection_of_its_own(member: Member, client: Client) -> N
     client.put("k", "parent")
     member.held_kinds = {Kind.DELETE_RANGE}
     left = start(client, Kind.DELETE_RANGE, range_request("k"))
-    wait_until("the response", lambda: member.held)
+    wait_until(lambda: member.held, "the response")
     read, write = os.pipe()
     pid = os.fork()
     if pid == 0:

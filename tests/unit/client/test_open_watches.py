@@ -11,9 +11,9 @@ import pytest
 
 from kvnode import Client, RequestError
 from kvnode.client import watch as watch_module
-from tests.support.catch_up import wait_until
 from tests.support.node import Node
 from tests.support.styles import STYLES, run
+from tests.support.waiting import wait_until
 
 
 @pytest.mark.parametrize("numbered", [False, True], ids=["from now", "from a revision"])

@@ -10,9 +10,9 @@ from collections.abc import Iterator
 import pytest
 
 from kvnode import Client, LockLostError, StoreReplacedError
-from tests.support.catch_up import wait_until
 from tests.support.node import CLI, ROOT, Node
 from tests.support.tcp_proxy import TcpProxy
+from tests.support.waiting import wait_until
 
 WAIT_SECONDS = 60
 

@@ -20,6 +20,7 @@ from kvnode.client import addresses, grpc_channel, link, messages
 from tests.support import etcd
 from tests.support.outcomes import call_all, start
 from tests.support.tcp_proxy import TcpProxy
+from tests.support.waiting import wait_until
 
 HOSTS = "127.0.0.2", "127.0.0.3", "127.0.0.4"
 
@@ -72,8 +73,7 @@ def test_a_member_that_freezes_in_a_long_response_is_left(
         client.put("long", bytes(1_000_000))
         members[0].down.bytes_per_second = 1e5
         pending = start(client, Kind.RANGE, messages.range_request("long"))
-        while members[0].down.bytes < 50_000:
-            time.sleep(0.01)
+        wait_until(lambda: members[0].down.bytes >= 50_000)
         members[0].freeze()
         assert len(pending.result()) > 1_000_000
 

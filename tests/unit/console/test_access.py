@@ -12,9 +12,9 @@ from kvnode import Client, Credentials
 from kvnode.console.access import Access, Span, merge, user_name
 from kvnode.console.leases import Leases
 from tests.support.authority import Authority
-from tests.support.catch_up import wait_until
 from tests.support.console import WAIT_SECONDS, Console
 from tests.support.node import Node
+from tests.support.waiting import wait_until
 
 KEYS = ("/db/password", "/shared", "/shared2", "/team/a/1", "/team/a/2", "/team/b/1", "/team/c/1",
         "zoo/1")

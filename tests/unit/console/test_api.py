@@ -14,8 +14,8 @@ from kvnode.base.codes import Kind
 from kvnode.base.limits import MIB
 from kvnode.client.messages import message
 from kvnode.console.names import name_of
-from tests.support.catch_up import wait_until
 from tests.support.console import Console
+from tests.support.waiting import wait_until
 
 
 def encoded(value: bytes) -> str:

@@ -10,9 +10,9 @@ import pytest
 from kvnode import Client
 from kvnode.base.errors import UnavailableError
 from kvnode.console.access import Access
-from tests.support.catch_up import wait_until
 from tests.support.cluster import Cluster, serving
 from tests.support.console import WAIT_SECONDS, Console
+from tests.support.waiting import wait_until
 
 
 @pytest.mark.slow(seconds=30)

@@ -12,10 +12,10 @@ from urllib.parse import urlsplit
 import pytest
 
 from kvnode import Client
-from tests.support.catch_up import wait_until
 from tests.support.console import WAIT_SECONDS, Console
 from tests.support.paths import ROOT
 from tests.support.process import free_ports
+from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.parametrize("url", ["grpc"], indirect=True)
 SAVE = '{"path": "k", "value": "", "seen": 0}'

@@ -19,9 +19,10 @@ import grpc
 from kvnode.client.client import Client
 from kvnode.proto import rpc_pb2 as rpcpb
 from tests.support.etcd import Etcd
-from tests.support.membership import add, call, members, remove, wait
+from tests.support.membership import add, call, members, remove
 from tests.support.paths import DATA
 from tests.support.process import free_ports
+from tests.support.waiting import wait_until
 
 ARCHIVE = DATA / "etcd-3.5-cluster.tar.xz"
 
@@ -38,15 +39,15 @@ def record(folder: Path, *flags: str) -> None:
         first: Any = Etcd(folder / "n0", *flags, member="n0", peer_url=urls[0])
         stack.enter_context(first)
         for at in (1, 2):
-            wait(lambda: succeeds(add, first, urls[at], True))  # noqa: B023
+            wait_until(lambda: succeeds(add, first, urls[at], True))  # noqa: B023
             assert not succeeds(add, first, "http://127.0.0.1:9", True), "a second learner"
             (learner,) = [row.ID for row in members(first) if row.isLearner]
             cluster = ",".join(f"n{n}={urls[n]}" for n in range(at + 1))
             stack.enter_context(Etcd(folder / f"n{at}", "--initial-cluster-state=existing", *flags,
                                      member=f"n{at}", peer_url=urls[at], cluster=cluster))
             promote = "Cluster/MemberPromote", rpcpb.MemberPromoteRequest(ID=learner)
-            wait(lambda: succeeds(call, first, *promote, rpcpb.MemberPromoteResponse))  # noqa: B023
-        wait(lambda: succeeds(add, first, "http://127.0.0.1:10", True))
+            wait_until(lambda: succeeds(call, first, *promote, rpcpb.MemberPromoteResponse))  # noqa: B023
+        wait_until(lambda: succeeds(add, first, "http://127.0.0.1:10", True))
         remove(first, *[row.ID for row in members(first) if row.isLearner])
         assert not succeeds(add, first, urls[1]), "a URL that is in use"
         update = rpcpb.MemberUpdateRequest(ID=learner, peerURLs=[urls[2], "http://127.0.0.1:11"])

@@ -17,9 +17,9 @@ from kvnode.base.protobuf_wire import encode_fields
 from kvnode.cli.main import run
 from kvnode.client.client import Client
 from tests.support.hostile import MALFORMED_URLS, PEER_URLS
-from tests.support.linear import wait_until
 from tests.support.node import Node
 from tests.support.random_protobuf import damage
+from tests.support.waiting import wait_until
 
 HUGE = 2**64 - 1
 Buckets = dict[bytes, dict[bytes, bytes]]
@@ -77,7 +77,7 @@ def use(folder: str) -> None:
         before = node.process_ids()
         client.compact(client.put(b"k", b"new").header.revision)
         assert client.get(b"k").value == b"new" and list(client.snapshot())
-        wait_until("its own row", lambda: client.member_list().members[0].client_urls)
+        wait_until(lambda: client.member_list().members[0].client_urls, "its own row")
         assert node.process_ids() == before
     node.fsck()
 

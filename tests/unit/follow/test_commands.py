@@ -24,10 +24,10 @@ from kvnode.follow.feed import Feed
 from kvnode.follow.template import Template
 from kvnode.follow.variables import VARIABLE_BYTES_MAX, as_variables
 from tests.support.commands import KVNODE, in_background
-from tests.support.linear import wait_until
 from tests.support.process import alive, free_ports
 from tests.support.styles import Target
 from tests.support.tcp_proxy import TcpProxy
+from tests.support.waiting import wait_until
 from tests.unit.pipeline.store import StoreUnderTest
 
 RENDER = "render in.j2 out --prefix /app"
@@ -46,7 +46,7 @@ def text_of(name: str) -> str:
 
 
 def wait_text(name: str, text: str) -> None:
-    wait_until(f"{name} has {text!r}", lambda: text_of(name) == text)
+    wait_until(lambda: text_of(name) == text, f"{name} has {text!r}")
 
 
 @contextmanager
@@ -152,7 +152,7 @@ def test_a_mounted_file_causes_no_reload(
 def test_a_check_leaves_no_process_and_a_reload_may(store: StoreUnderTest) -> None:
     store.run(f"{RENDER} --check 'sleep 600 & echo $! > check # {{file}}' "
               "--reload 'sleep 600 & echo $! > reload'")
-    wait_until("the check's child is gone", lambda: not alive(int(text_of("check"))))
+    wait_until(lambda: not alive(int(text_of("check"))), "the check's child is gone")
     assert alive(int(text_of("reload")))
     os.kill(int(text_of("reload")), signal.SIGKILL)
 
@@ -170,13 +170,13 @@ def test_watching_reloads_once_for_a_revision_and_recovers(
         store.client.txn(then=[put("/app/a", "2"), put("/app/b", "2")])
         expect("1;22;")
         store.put({"/app/unused": "", "/app/a": "bad"})
-        wait_until("the check fails", lambda: "status 1: bad2;" in caplog.text)
+        wait_until(lambda: "status 1: bad2;" in caplog.text, "the check fails")
         store.client.delete("/app/", prefix=True)
-        wait_until("the prefix is empty", lambda: "no keys" in caplog.text)
+        wait_until(lambda: "no keys" in caplog.text, "the prefix is empty")
         assert OUT.read_text() == "22;"
         Path("broken").touch()
         store.put({"/app/a": "3"})
-        wait_until("the reload fails", lambda: "the reload exited" in caplog.text)
+        wait_until(lambda: "the reload exited" in caplog.text, "the reload fails")
         Path("broken").unlink()
         expect("1;22;3;")
 
@@ -220,7 +220,7 @@ def test_watching_starts_stale_survives_compaction_and_ends_at_sigterm(
                 wait_text("out", f"a={value}\n")
         with TcpProxy(target.port, port=port):
             store.put({"/app/a": "hang"})
-            wait_until("the check runs", lambda: text_of("pid"))
+            wait_until(lambda: text_of("pid"), "the check runs")
             os.kill(render.pid, signal.SIGTERM)
             assert render.wait_end() == 0
     assert not alive(int(text_of("pid")))
@@ -400,7 +400,7 @@ def test_a_mirror_starts_stale_and_catches_up(
     with Client([store.url, url], 60) as first, first.mirror("/app/", cache=Path("cache")) as live:
         assert (live.stale, live.age, cached()) == (False, 0, {b"/app/a": b"1"})
         store.put({"/app/b": b"\xff\n", "/app/empty": ""})
-        wait_until("the mirror is current", lambda: len(live) == 3)
+        wait_until(lambda: len(live) == 3, "the mirror is current")
     store.client.delete("/app/b")
     monkeypatch.setattr(mirror, "SAVE_PAUSE_SECONDS", 0)
     with Client(url, timeout=0.02) as client:
@@ -414,7 +414,7 @@ def test_a_mirror_starts_stale_and_catches_up(
         with TcpProxy(target.port, port=port):
             event = next(changes)
             assert (event.type, event.kv.key, config.stale) == ("DELETE", b"/app/b", False)
-            wait_until("the cache is current", lambda: b"/app/b" not in cached())
+            wait_until(lambda: b"/app/b" not in cached(), "the cache is current")
 
 
 def test_a_wrong_password_is_no_outage(store: StoreUnderTest) -> None:

@@ -17,10 +17,10 @@ from kvnode import Client
 from kvnode.client.health import HealthCheck
 from kvnode.client.lease import AsyncLease
 from tests.support.commands import in_background
-from tests.support.linear import wait_until
 from tests.support.process import free_ports
 from tests.support.styles import Target
 from tests.support.tcp_proxy import TcpProxy
+from tests.support.waiting import wait_until
 from tests.unit.pipeline.store import StoreUnderTest
 
 ADDRESS = "10.0.0.1:80"
@@ -39,14 +39,14 @@ def test_the_entry_exists_while_the_check_passes(store: StoreUnderTest) -> None:
     ) as entry:
         assert not entry.registered and not store.raw()
         healthy.set()
-        wait_until("it is registered", lambda: entry.registered)
+        wait_until(lambda: entry.registered, "it is registered")
         assert list(store.contents()) == ["/skydns/example/web/fd00--1--80", "web/[fd00::1]:80"]
         assert json.loads(store.contents()[entry.key]) == {
             "Op": 0, "Addr": "[fd00::1]:80", "host": "fd00::1", "port": 80, "ttl": 600}
         healthy.clear()
-        wait_until("it is removed", lambda: not store.raw())
+        wait_until(lambda: not store.raw(), "it is removed")
         healthy.set()
-        wait_until("it is back", store.raw)
+        wait_until(store.raw, "it is back")
     assert not entry.registered and not store.raw()
 
 
@@ -57,7 +57,7 @@ def test_the_entry_returns_but_a_lock_does_not(store: StoreUnderTest) -> None:
         store.client.revoke(store.client.get(lock.key).lease)
         for remove in (store.client.revoke, lambda _: store.client.delete(KEY)):
             remove(lease_of(store))
-            wait_until("it is back", lambda: lease_of(store))
+            wait_until(lambda: lease_of(store), "it is back")
         assert list(store.contents()) == [KEY]
     lock.close()
 
@@ -65,7 +65,7 @@ def test_the_entry_returns_but_a_lock_does_not(store: StoreUnderTest) -> None:
 def test_a_key_without_a_lease_is_no_successor(store: StoreUnderTest) -> None:
     with store.client.register("web", ADDRESS, interval=0.02, ttl=600):
         store.client.put(KEY, store.contents()[KEY])    # as an import of an export does
-        wait_until("it has a lease again", lambda: lease_of(store))
+        wait_until(lambda: lease_of(store), "it has a lease again")
     assert not store.raw()
 
 
@@ -79,9 +79,9 @@ def test_its_own_earlier_lease_is_no_successor(
         first = lease_of(store)
         monkeypatch.setattr(AsyncLease, "_revoke", AsyncMock())     # as in an outage
         healthy[0] = False
-        wait_until("the check has failed", lambda: not entry.registered)
+        wait_until(lambda: not entry.registered, "the check has failed")
         healthy[0] = True
-        wait_until("it is back", lambda: entry.registered)
+        wait_until(lambda: entry.registered, "it is back")
         assert lease_of(store) not in (0, first)
 
 
@@ -94,10 +94,10 @@ def test_an_old_instance_leaves_its_successor_alone(store: StoreUnderTest) -> No
     register = partial(store.client.register, "web", ADDRESS, ttl=600, dns="web.example")
     with register(check=check, interval=0.02) as old, register(interval=600):
         before = store.client.range("", prefix=True).kvs
-        wait_until("the old one notices", lambda: not old.registered)
+        wait_until(lambda: not old.registered, "the old one notices")
         for healthy in (False, True):       # noqa: B007
             checks.clear()
-            wait_until("the old one has acted on its check", lambda: len(checks) > 2)
+            wait_until(lambda: len(checks) > 2, "the old one has acted on its check")
         old.close()
         assert store.client.range("", prefix=True).kvs == before != []
 
@@ -149,9 +149,9 @@ def test_the_entry_returns_after_an_outage(store: StoreUnderTest, target: Target
         assert not entry.registered
         for _ in range(2):
             with TcpProxy(target.port, port=port):
-                wait_until("it is registered", lambda: entry.registered and lease_of(store))
-            wait_until("the lease has expired", lambda: not lease_of(store))
-            wait_until("it knows", lambda: not entry.registered)
+                wait_until(lambda: entry.registered and lease_of(store), "it is registered")
+            wait_until(lambda: not lease_of(store), "the lease has expired")
+            wait_until(lambda: not entry.registered, "it knows")
 
 
 @pytest.mark.slow(seconds=10)
@@ -160,7 +160,7 @@ def test_closing_does_not_wait_out_a_long_outage(store: StoreUnderTest, target: 
     with Client(f"{target.scheme}://127.0.0.1:{port}", timeout=3600) as client:
         with TcpProxy(target.port, port=port):
             entry = client.register("web", ADDRESS, ttl=2, interval=3600)
-        wait_until("it knows", lambda: not entry.registered)
+        wait_until(lambda: not entry.registered, "it knows")
         entry.close()
 
 
@@ -171,6 +171,6 @@ def test_sigterm_removes_the_entry_during_a_check(store: StoreUnderTest) -> None
                                   f"--timeout 10m --check '{check}'") as command:
         command.wait_line("is registered")
         Path("hang").touch()
-        wait_until("the check hangs", Path("hanging").exists)
+        wait_until(Path("hanging").exists, "the check hangs")
         assert lease_of(store)
     assert not lease_of(store)

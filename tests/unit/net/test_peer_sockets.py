@@ -25,10 +25,10 @@ from kvnode.net.peer_frames import Chunk, ChunkAck, ChunkState, PeerFrame, Ping,
 from kvnode.net.peer_header import Header, decode_header
 from kvnode.net.peer_sockets import PART_BYTES, PeerSockets
 from kvnode.net.resolver import Answer
-from tests.support.linear import wait_until
 from tests.support.peer_frames import CLUSTER, FIRST_START, SECONDS_MAX, send, wait
 from tests.support.process import free_ports
 from tests.support.tcp_proxy import TcpProxy
+from tests.support.waiting import wait_until
 
 Pair = tuple[PeerSockets, PeerSockets, dict[int, list[str]]]
 
@@ -172,7 +172,7 @@ def test_newcomers_that_stop_pinging_give_up_their_slots(
     send(one, 2, b"hello")
     while b"hello" not in [frame.payload for frame in wait(two)]:
         pass
-    wait_until("the connection", lambda: not one.receive() and one.reached() == [2])
+    wait_until(lambda: not one.receive() and one.reached() == [2], "the connection")
     for _ in range(peer_sockets.NEWCOMER_ROUNDS + 1):       # a real one keeps its slot
         ping_from(2, urls[2][0])
         one.ping()
@@ -360,7 +360,7 @@ def test_a_member_that_lags_finds_one_that_has_moved(
             one.on_ping(frame)
         return one.reached() == [2]
 
-    wait_until("the connection", has_found)
+    wait_until(has_found, "the connection")
 
 
 def test_a_member_stays_reached_while_one_of_its_urls_works(
@@ -371,7 +371,7 @@ def test_a_member_stays_reached_while_one_of_its_urls_works(
     with socket.create_server(("127.0.0.1", 0)) as broken:
         broken.settimeout(SECONDS_MAX)
         one.set_members({2: [*urls[2], f"http://127.0.0.1:{broken.getsockname()[1]}"]})
-        wait_until("the connection", lambda: not one.receive() and one.reached() == [2])
+        wait_until(lambda: not one.receive() and one.reached() == [2], "the connection")
         for _ in range(6):
             broken.accept()[0].close()
             assert not one.receive() and one.reached() == [2] and not one.gone

@@ -22,7 +22,7 @@ from kvnode.server.consensus.entry_path import BULK
 from tests.support.peer_frames import CLUSTER, FIRST_START, SECONDS_MAX, send, wait
 from tests.support.process import free_ports, memory
 from tests.support.tcp_proxy import Flow, TcpProxy
-from tests.support.waiting import async_wait_until
+from tests.support.waiting import async_wait_until, wait_until
 
 MIB = 1 << 20
 BUDGET = 256 * 1024
@@ -72,6 +72,7 @@ def test_heartbeats_bypass_a_stalled_bulk_path(
     for beat in beats:
         send(one, 2, beat, urgent=True)
         assert [got.payload for got in wait(two)] == [beat]
+    wait_until(lambda: proxy.stuck)
     assert proxy.stuck == 1, "only the bulk path should be stalled"
     proxy.stalls = False
     assert [len(got.payload) for got in wait(two, 9)] == [len(entry)] + [len(chunk)] * 8
@@ -87,12 +88,7 @@ def test_time_critical_raft_messages_use_the_urgent_path() -> None:
 
 def listening(member: int, incarnation: int, url: list[str]) -> PeerSockets:
     """Creates a PeerSockets, retrying until libzmq's thread has released the port."""
-    end = time.monotonic() + SECONDS_MAX
-    while True:
-        try:
-            return PeerSockets(CLUSTER, member, incarnation, url)
-        except ConfigError:
-            assert time.monotonic() < end
+    return wait_until(lambda: PeerSockets(CLUSTER, member, incarnation, url), retry_on=ConfigError)
 
 
 def test_restarted_peer_is_reachable(

@@ -7,7 +7,6 @@ import select
 import signal
 import subprocess
 import sys
-import time
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, closing
 from pathlib import Path
@@ -19,6 +18,7 @@ from kvnode.base.limits import MIB
 from kvnode.net.link import GONE, Endpoint, Message, Peer
 from kvnode.net.process_sockets import OPEN, OPENING, RECEIVE_FRAMES_MAX, Dealer, Router
 from kvnode.server.process import short_path
+from tests.support.waiting import wait_until
 
 SECONDS_MAX = 60
 PRELUDE = """
@@ -50,13 +50,6 @@ def wait(endpoint: Endpoint, done: Callable[[list[Message]], object]) -> list[Me
 
 def wait_gone(endpoint: Endpoint) -> list[Message]:
     return wait(endpoint, lambda got: any(m.kind == GONE for m in got))
-
-
-def until(condition: Callable[[], object]) -> None:
-    deadline = time.monotonic() + SECONDS_MAX
-    while not condition():
-        assert time.monotonic() < deadline
-        time.sleep(0.001)
 
 
 def kill(process: subprocess.Popen[bytes]) -> None:
@@ -126,10 +119,10 @@ def test_backlog_counts_what_the_peer_has_not_taken(
     count, payload = 3 * RECEIVE_FRAMES_MAX, bytes(MIB // 4)     # The kernel takes 32 at most.
     for _ in range(count):
         router.send(to_dealer, 2, payload)
-    until(lambda: to_dealer.backlog <= 2 * RECEIVE_FRAMES_MAX * (1 + len(payload)))
+    wait_until(lambda: to_dealer.backlog <= 2 * RECEIVE_FRAMES_MAX * (1 + len(payload)))
     assert to_dealer.backlog > RECEIVE_FRAMES_MAX * len(payload)
     assert len(wait(dealer, lambda got: len(got) >= count)) == count
-    until(lambda: to_dealer.backlog == 0)
+    wait_until(lambda: to_dealer.backlog == 0)
 
 
 def test_a_dealers_death_is_reported_once(router: Router, spawn: Spawn) -> None:
@@ -224,7 +217,7 @@ def test_a_send_finds_a_closed_link(router: Router, path: str) -> None:
         dealer, to_router = connect(path, stack)
         dealer.send(to_router, 1)
         ((peer, _, _),) = wait(router, len)
-    until(lambda: router.send(peer, 2) or router.receive() == [(peer, GONE, b"")])
+    wait_until(lambda: router.send(peer, 2) or router.receive() == [(peer, GONE, b"")])
 
 
 def test_strangers_and_other_versions_are_ignored(

@@ -5,9 +5,8 @@ from __future__ import annotations
 import json
 import shutil
 import subprocess
-import time
-from collections.abc import Callable, Iterator
-from contextlib import contextmanager, suppress
+from collections.abc import Iterator
+from contextlib import contextmanager
 from pathlib import Path
 from urllib.request import urlopen
 
@@ -19,6 +18,7 @@ from tests.ecosystem.suite import need
 from tests.support.dns_client import SRV, A, ask
 from tests.support.node import ROOT
 from tests.support.process import free_ports
+from tests.support.waiting import wait_until
 from tests.unit.pipeline.store import StoreUnderTest
 
 WAIT_SECONDS = 60
@@ -32,16 +32,6 @@ def running(*words: object) -> Iterator[None]:
             yield
         finally:
             process.kill()
-
-
-def wait_for(read: Callable[[], object], wanted: Callable[[object], bool]) -> object:
-    found, deadline = None, time.monotonic() + WAIT_SECONDS
-    while time.monotonic() < deadline:
-        with suppress(OSError):     # it isn't up yet
-            if wanted(found := read()):
-                return found
-        time.sleep(0.1)
-    raise AssertionError(found)
 
 
 def edit(path: str, old: str, new: str) -> None:
@@ -58,10 +48,11 @@ def test_traefik(store: StoreUnderTest) -> None:
                 for kind in ("routers", "services", "middlewares")}
 
     def expect(port: int) -> None:
-        files = wait_for(lambda: seen("file"), lambda found: f":{port}" in str(found))
+        wait_until(lambda: f":{port}" in str(seen("file")), retry_on=OSError)
+        files = seen("file")
         assert files["routers"]["shop@"]["status"] == "enabled" and len(files["middlewares"]) == 14
         assert "tls" in files["routers"]["shop@"]
-        wait_for(lambda: seen("etcd"), files.__eq__)
+        wait_until(lambda: seen("etcd") == files, retry_on=OSError)
 
     shutil.copytree(ROOT / "examples/traefik", "traefik")
     many = {"service": "shop", "rule": "Host(`a`)", "middlewares": [*"abcdefghijkl"]}
@@ -91,7 +82,7 @@ def test_traefik(store: StoreUnderTest) -> None:
 @pytest.mark.slow(seconds=120)
 def test_coredns(store: StoreUnderTest) -> None:
     def expect(name: str, kind: int, *answers: str) -> None:
-        wait_for(lambda: ask(port, name, kind), (0, list(answers)).__eq__)
+        wait_until(lambda: ask(port, name, kind) == (0, list(answers)), retry_on=OSError)
 
     coredns = need(programs.go, "coredns", ".")
     shutil.copytree(ROOT / "examples/dns", "dns")

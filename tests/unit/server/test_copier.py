@@ -28,6 +28,7 @@ from kvnode.storage.store import Opened, open_for_write
 from tests.support.copiers import copiers, copiers_parent
 from tests.support.opened import content
 from tests.support.process import descendants
+from tests.support.waiting import wait_until
 
 WAIT_SECONDS = 60.0
 
@@ -56,10 +57,7 @@ def start(opened: Opened, folder: Path, rate: int = 0) -> closing[DatabaseCopy]:
 
 
 def wait_started(copy: DatabaseCopy) -> None:
-    until = time.monotonic() + WAIT_SECONDS
-    while not os.fstat(copy.file.fileno()).st_size:
-        assert time.monotonic() < until
-        time.sleep(0.002)
+    wait_until(lambda: os.fstat(copy.file.fileno()).st_size, pause=0.002)
 
 
 def copier_of(folder: Path) -> int:
@@ -72,10 +70,7 @@ def copier_of(folder: Path) -> int:
 
 
 def wait_exit(pid: int) -> None:
-    until = time.monotonic() + WAIT_SECONDS
-    while Path(f"/proc/{pid}").exists():
-        assert time.monotonic() < until
-        time.sleep(0.002)
+    wait_until(lambda: not Path(f"/proc/{pid}").exists(), pause=0.002)
 
 
 def content_of(folder: Path) -> list[list[tuple[bytes, bytes]]]:

@@ -23,6 +23,7 @@ from kvnode.base import limits
 from kvnode.base.codes import Code, Grpc
 from kvnode.proto import kv_pb2
 from kvnode.proto import rpc_pb2 as rpcpb
+from tests.support.waiting import async_wait_until
 from tests.unit.api.http.http_site import FakeSite, Served, parse_response
 
 PUT, RANGE = "/etcdserverpb.KV/Put", "/etcdserverpb.KV/Range"
@@ -376,8 +377,7 @@ def test_a_client_that_does_not_read_is_cut_off(monkeypatch: pytest.MonkeyPatch)
             b"POST /v3/kv/range HTTP/1.1\r\nHost: x\r\nContent-Length: %d\r\n\r\n" % len(body)
             + body
         )
-        while not served.http.connections:
-            await asyncio.sleep(0.01)
+        await async_wait_until(lambda: served.http.connections)
         (connection,) = served.http.connections
         peak = 0
         while served.http.connections:
@@ -505,8 +505,7 @@ def test_a_bidirectional_stream() -> None:
                 line = await reader.readline()
             assert line.startswith(b'{"result":{' + (b'"ID":"%d"' % number if number else b""))
         writer.close()
-        while not site.calls[-1].cancelled:
-            await asyncio.sleep(0.01)
+        await async_wait_until(lambda: site.calls[-1].cancelled)
 
     serve(case)
 
@@ -535,8 +534,7 @@ def test_a_stream_to_a_slow_client_pauses_its_call() -> None:
         writer.write(
             b"POST /v3/watch HTTP/1.1\r\nHost: x\r\nContent-Length: %d\r\n\r\n" % len(body) + body
         )
-        while not site.calls:
-            await asyncio.sleep(0.01)
+        await async_wait_until(lambda: site.calls)
         call = site.calls[0]
         sent = 0
         while not call.paused and sent < 4000:
@@ -545,8 +543,7 @@ def test_a_stream_to_a_slow_client_pauses_its_call() -> None:
             await asyncio.sleep(0)
         assert call.paused, "the call was never paused"
         writer.transport.resume_reading()
-        while call.paused:
-            await asyncio.sleep(0.01)
+        await async_wait_until(lambda: not call.paused)
         writer.close()
 
     serve(case)
@@ -583,8 +580,7 @@ def test_over_a_websocket() -> None:
         async with websockets.connect(f"{url}/v3/lease/keepalive") as socket:
             await socket.send('{"ID":3}')
             await socket.recv()
-        while not site.calls[-1].cancelled:
-            await asyncio.sleep(0.01)
+        await async_wait_until(lambda: site.calls[-1].cancelled)
         for path in ("/v3/nope", "/health"):
             with pytest.raises(websockets.InvalidStatus):
                 async with websockets.connect(f"{url}{path}"):
@@ -601,8 +597,7 @@ def test_draining_closes_idle_connections_and_finishes_responses() -> None:
         idle, idle_writer = await served.open()
         idle_writer.write(b"GET /version HTTP/1.1\r\nHost: x\r\n\r\n")
         await idle.readline()
-        while not site.calls:
-            await asyncio.sleep(0.01)
+        await async_wait_until(lambda: site.calls)
         assert served.http.busy()
         served.http.drain()
         await idle.read(-1)

@@ -18,6 +18,7 @@ from kvnode._core.shared import metrics
 from kvnode.api.http import json_gateway, json_mapping
 from kvnode.base import limits
 from kvnode.proto import rpc_pb2
+from tests.support.waiting import async_wait_until
 from tests.support.websocket import frame, upgrade
 from tests.unit.api.http.http_site import FakeSite, Served, parse_response
 
@@ -45,11 +46,6 @@ async def opened(served: Served) -> tuple[asyncio.StreamReader, asyncio.StreamWr
 async def read_frame(reader: asyncio.StreamReader) -> tuple[int, bytes]:
     first, size = await reader.readexactly(2)
     return first & 0x0F, await reader.readexactly(size)
-
-
-async def until(condition: Callable[[], object]) -> None:
-    while not condition():
-        await asyncio.sleep(0.001)
 
 
 @pytest.mark.parametrize(("old", "new", "status", "text"), [
@@ -80,7 +76,7 @@ def test_fragments_with_a_ping_between_them_and_a_close() -> None:
         assert await read_frame(reader) == (Opcode.TEXT, b'{"result":{"ID":"7"}}')
         writer.write(frame(b"\x03\xe8", Opcode.CLOSE))
         assert await reader.read() == b"\x88\x02\x03\xe8"
-        await until(lambda: served.site.calls[0].cancelled)
+        await async_wait_until(lambda: served.site.calls[0].cancelled)
 
     serve(case)
 
@@ -122,7 +118,7 @@ def test_a_silent_client_is_pinged_and_dropped(monkeypatch: pytest.MonkeyPatch) 
         assert await read_frame(reader) == (Opcode.PING, b"")
         timers.pop()()
         assert await reader.read() == b""
-        await until(lambda: served.site.calls[0].cancelled)
+        await async_wait_until(lambda: served.site.calls[0].cancelled)
 
     serve(case)
 
@@ -142,9 +138,9 @@ def test_only_unreceived_input_is_charged() -> None:
         assert await charged_after(frame(b" " * 30_000, last=False)) == idle + 30_000
         last = frame(b" " * 20_000, Opcode.CONT)
         writer.write(last[:10_000])
-        await until(lambda: accounts.in_bytes == idle + 40_000)
+        await async_wait_until(lambda: accounts.in_bytes == idle + 40_000)
         writer.write(last[10_000:])
-        await until(lambda: accounts.in_bytes < idle + 30_000)
+        await async_wait_until(lambda: accounts.in_bytes < idle + 30_000)
 
     serve(case)
 

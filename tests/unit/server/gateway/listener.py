@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import socket
 import threading
-import time
 from collections.abc import Callable
 from typing import Any
 
@@ -16,6 +15,7 @@ from kvnode._core.http2.connection import Http2
 from kvnode.net.certificates import Certificates
 from kvnode.server.gateway.listener import ClientListener
 from tests.ext.echo_calls import CHAT, ECHO, LONG, EchoMethods
+from tests.support.waiting import wait_until
 
 STOPPED: list[Running] = []
 
@@ -56,9 +56,7 @@ class Running:
 
     def wait(self, function: Callable[[], bool]) -> None:
         """Waits until `function`, called in the loop's thread, returns true."""
-        deadline = time.monotonic() + 20
-        while not self.in_loop(function):
-            assert time.monotonic() < deadline
+        wait_until(lambda: self.in_loop(function))
 
     def stop(self) -> None:
         self.loop.call_soon_threadsafe(self.loop.stop)

@@ -12,7 +12,7 @@ import ssl
 import threading
 import time
 import weakref
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
@@ -34,10 +34,10 @@ from tests.support.authority import CLIENT, Authority, Certificate, client_conte
 from tests.support.collector import no_collection
 from tests.support.config import load
 from tests.support.etcd import Etcd, find, why_missing
-from tests.support.linear import wait_until
 from tests.support.peer_frames import CLUSTER, FIRST_START, SECONDS_MAX, send, wait
 from tests.support.process import free_ports, memory
 from tests.support.tcp_proxy import Flow, TcpProxy
+from tests.support.waiting import wait_until
 
 GREETING = b"\xff" + bytes(8) + b"\x7f"     # the first bytes of ZeroMQ's protocol
 
@@ -177,17 +177,9 @@ def test_server_with_an_invalid_certificate_receives_nothing(
 ) -> None:
     one = nets.start(1, *ca.peer_flags())
     two = nets.start(2, *ca.peer_flags(ca.member("wrong", **made)))
-    until(lambda: logged in caplog.text)
+    wait_until(lambda: logged in caplog.text)
     assert not one.receive() and not two.receive()
     assert one.reached() == [] and not one.gone
-
-
-def until(done: Callable[[], bool]) -> None:
-    """Waits until another thread makes `done` true."""
-    end = time.monotonic() + SECONDS_MAX
-    while not done():
-        assert time.monotonic() < end
-        time.sleep(0.005)
 
 
 @contextmanager
@@ -252,7 +244,7 @@ def test_certificates_can_be_rotated_during_traffic(
         context = links.certificates.context
         (tmp_path / "next").write_bytes(data)
         shutil.move(tmp_path / "next", target)
-        until(lambda: links.certificates.context is not context)
+        wait_until(lambda: links.certificates.context is not context)
         assert one.send(2, PeerFrame.MESSAGE, b"on"), "the connection must stay open"
         assert wait(two)[0].payload == b"on"
 
@@ -261,7 +253,7 @@ def test_certificates_can_be_rotated_during_traffic(
     own.key.write_bytes(later.key.read_bytes())
     replace(own.cert, later.cert.read_bytes())
     replace(trusted, new.root.cert.read_bytes())
-    until(lambda: probe(nets.port(1), new.root.cert, later, GREETING) == b"\xff")
+    wait_until(lambda: probe(nets.port(1), new.root.cert, later, GREETING) == b"\xff")
     assert probe(nets.port(1), new.root.cert, ca.member("old"), GREETING) == b""
 
 
@@ -305,7 +297,7 @@ def test_a_closed_connection_is_freed_at_once(
     with no_collection():
         assert probe(nets.port(1), ca.root.cert, ca.member(), GREETING)
         assert sessions
-        wait_until("the TLS session is freed", lambda: not any(one() for one in sessions))
+        wait_until(lambda: not any(one() for one in sessions), "the TLS session is freed")
 
 
 def test_joining_member_uses_tls(ca: Authority, nets: Nets) -> None:
@@ -354,14 +346,14 @@ def test_self_signed_certificates(nets: Nets) -> None:
 def test_connections_wait_for_the_next_relay(ca: Authority, nets: Nets, restarted: int) -> None:
     flags = ca.peer_flags()
     one, two = nets.start(1, *flags), nets.start(2, *flags)
-    until(lambda: not one.receive() and one.reached() == [2])
+    wait_until(lambda: not one.receive() and one.reached() == [2])
     running = nets.relays[restarted]
     running.stop()
-    until(lambda: not one.receive() and not one.reached())
+    wait_until(lambda: not one.receive() and not one.reached())
     waiting = running.requests if restarted == 1 else running.listeners[0]
     assert select.select([waiting], [], [], SECONDS_MAX)[0]
     running.start()
-    until(lambda: not one.receive() and one.reached() == [2])
+    wait_until(lambda: not one.receive() and one.reached() == [2])
     send(one, 2, b"x", urgent=True)
     assert wait(two)[0].payload == b"x" and not one.gone
 
