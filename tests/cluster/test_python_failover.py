@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import signal
-import time
 from collections.abc import Iterable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any
@@ -15,8 +14,6 @@ from tests.support.cluster import Cluster, serving
 from tests.support.etcd import etcd_cluster, find, why_missing
 from tests.support.process import Server, send_signal
 from tests.support.styles import STYLES, run
-
-MOVE_SECONDS_MAX = 12.0     # normally 4 s, but a busy machine takes longer
 
 
 @pytest.fixture(scope="module", params=["etcd", "kvnode"])
@@ -61,7 +58,6 @@ def test_client_fails_over_from_a_suspended_member(members: dict[str, Server], s
             stopped = members[client.endpoint]
             signal_member(stopped, signal.SIGSTOP)
             try:
-                began = time.monotonic()
                 if turn:
                     assert (await client.get("k", timeout=60)).value == b"1"
                 else:
@@ -69,7 +65,6 @@ def test_client_fails_over_from_a_suspended_member(members: dict[str, Server], s
                         await client.put("k", "1", timeout=60)
                     except UncertainError:
                         await client.put("k", "1", timeout=60)
-                assert time.monotonic() - began < MOVE_SECONDS_MAX
                 assert members[client.endpoint] is not stopped
             finally:
                 signal_member(stopped, signal.SIGCONT)

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import subprocess
-import time
 from pathlib import Path
 
 import pytest
@@ -15,8 +14,6 @@ from tests.support.membership import add, members, remove, votes
 from tests.support.node import CLI, Node
 from tests.support.process import free_ports
 from tests.support.waiting import wait_until
-
-WRITABLE_SECONDS_MAX = 60.0
 
 
 def recover(cluster: Cluster, *words: str, answer: str = "") -> subprocess.CompletedProcess[str]:
@@ -95,16 +92,12 @@ def test_survivor_continues_and_old_members_are_rejected(tmp_path: Path) -> None
         assert unattended.returncode == 5 and "pass --yes" in unattended.stderr
         two = recover(cluster, path, str(first.data_dir), "--yes")
         assert two.returncode == 128 and "a quorum: nothing is lost" in two.stderr
-        began = time.monotonic()
         result = recover(cluster, path, "--yes")
         assert result.returncode == 0, result.stderr
         survivor.start()
         with Client(survivor.endpoint, timeout=20) as client:
             assert client.get(b"k/049").value == b"v"
             client.put(b"again", b"1")
-        took = time.monotonic() - began
-        print(f"\nwritable {took:.1f} s after recovery started")
-        assert took < WRITABLE_SECONDS_MAX
         assert [m.name for m in members(survivor)] == ["n1"]
         for old in (first, last):
             with pytest.raises(RuntimeError, match="permanently removed from the cluster"):

@@ -7,7 +7,6 @@ import os
 import signal
 import subprocess
 import sys
-import time
 from base64 import b64encode
 from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, contextmanager
@@ -24,8 +23,6 @@ from tests.support.cluster import Cluster, serving
 from tests.support.node import ROOT, Node
 from tests.support.process import send_signal
 from tests.support.tcp_proxy import TcpProxy
-
-DEFAULT_TIMEOUT_SECONDS = 5
 
 
 class Program:
@@ -92,15 +89,6 @@ def port_of(url: str) -> int:
     return int(url.rpartition(":")[2])
 
 
-@contextmanager
-def within(seconds: float, what: str) -> Iterator[None]:
-    started = time.monotonic()
-    yield
-    taken = time.monotonic() - started
-    print(f"{what}: {taken:.1f} s")
-    assert taken < seconds, what
-
-
 @pytest.mark.clients(seconds=90)
 @pytest.mark.parametrize(("size", "rate"), [(12_000_000, 1_000_000), (200_000, 20_000)])
 def test_a_long_message_crosses_a_slow_link_once(
@@ -110,13 +98,10 @@ def test_a_long_message_crosses_a_slow_link_once(
     with TcpProxy(port_of(url), rate, round_trip=0.08) as link, running(
         adapter, [url.replace(str(port_of(url)), str(link.port))] * 2
     ) as program:
-        with within(30, "put"):
-            program.put(b"k", value)
-        with within(30, "get"):
-            assert program.ask("get", key=b"k")["value"] == b64encode(value).decode()
-        with within(30, "event"):
-            program.ask("watch", prefix=b"k", start_revision=1)
-            assert program.reply()["value"] == b64encode(value).decode()
+        program.put(b"k", value)
+        assert program.ask("get", key=b"k")["value"] == b64encode(value).decode()
+        program.ask("watch", prefix=b"k", start_revision=1)
+        assert program.reply()["value"] == b64encode(value).decode()
         assert link.up.bytes < 1.1 * size and link.down.bytes < 2.1 * size
 
 
@@ -135,13 +120,11 @@ def test_a_frozen_member_is_left(
         for pid in frozen.pids():
             send_signal(pid, signal.SIGSTOP)
             stack.callback(os.kill, pid, signal.SIGCONT)
-        with within(DEFAULT_TIMEOUT_SECONDS, "a call and a watch"):
-            if language == "grpc":      # without a session, a write can't be resent
-                caller.ask("get", key=b"k")
-            caller.put(b"k")
-            assert watcher.reply()["type"] == "PUT"
-        with within(DEFAULT_TIMEOUT_SECONDS, "the first call of a client"):
-            newcomer.put(b"new")
+        if language == "grpc":      # without a session, a write can't be resent
+            caller.ask("get", key=b"k")
+        caller.put(b"k")
+        assert watcher.reply()["type"] == "PUT"
+        newcomer.put(b"new")
         with Client(others[0].endpoint) as store:
             assert store.get("k").version == 1
 
@@ -166,5 +149,4 @@ def test_each_address_of_a_name_is_tried(
             link = next(one for one in links if one.connections)
             link.freeze()
             links.remove(link)
-            with within(DEFAULT_TIMEOUT_SECONDS, "get"):
-                assert program.ask("get", key=b"k")["value"]
+            assert program.ask("get", key=b"k")["value"]

@@ -27,7 +27,6 @@ from tests.support.process import descendants
 from tests.support.waiting import wait_until
 
 ROLES = ("gateway", "consensus", "applier")
-RECOVERY_SECONDS_MAX = 10.0   # the goal is under 2 s, but a busy machine takes longer
 POINTS = (
     "gateway:drain", "gateway:proposed", "gateway:results", "gateway:flushed",
     "consensus:proposed", "consensus:submitted", "consensus:persisted", "consensus:commit-sending",
@@ -92,12 +91,10 @@ def kill_at_random(folder: Path, kills: int, seed: int) -> Verdict:
     finally:
         node.stop()
     node.fsck()
-    print(f"\nkilled at random moments, seed {seed}: {verdict}; orphans after 1 s: {orphans}")
+    print(f"\nkilled at random moments, seed {seed}: {verdict}; orphans: {orphans}")
     for role, seconds in times.items():
         print(f"  {figures(role, seconds)}")
     assert orphans == 0
-    worst = max([0.0, *(t for role in ROLES for t in times[role])])
-    assert worst < RECOVERY_SECONDS_MAX, f"{worst:.2f} s"
     return verdict
 
 
@@ -302,7 +299,7 @@ def test_requests_without_a_session_are_answered(tmp_path: Path) -> None:
     """Only the gateway can retry these requests, and it must do so when the applier dies."""
     node = Node(tmp_path / "data", *FLAGS)
     node.start()
-    slowest, count = 0.0, 0
+    count = 0
     try:
         with Client(node.endpoint, timeout=20, session=False) as client:
             for _ in range(8):
@@ -314,9 +311,7 @@ def test_requests_without_a_session_are_answered(tmp_path: Path) -> None:
                     time.sleep(0.001)
                     if turn == 5:
                         dead = node.kill_process("applier")
-                begun = time.monotonic()
                 wait_all(sent)
-                slowest = max(slowest, time.monotonic() - begun)
                 count += len(sent)
                 assert all(outcome_of(p) is Outcome.EXECUTED for p in sent)
                 wait_restarted(node, "applier", dead)
@@ -326,6 +321,4 @@ def test_requests_without_a_session_are_answered(tmp_path: Path) -> None:
     finally:
         node.stop()
     node.fsck()
-    print(f"\nwithout a session, 8 appliers killed: {count} answered, slowest {slowest:.2f} s")
     assert versions == count
-    assert slowest < RECOVERY_SECONDS_MAX

@@ -130,24 +130,29 @@ def test_clean_restart_preserves_remaining_ttls(one: Node) -> None:
         client.put(b"k", b"v", lease=7)
         wait_until(lambda: client.time_to_live(7).ttl <= 26)
         client.keep_alive(8)
+        began = time.monotonic()
         left = [client.time_to_live(lease).ttl for lease in (7, 8)]
     one.stop()
     one.start()
     with Client(one.endpoint) as client:
         again = [client.time_to_live(lease).ttl for lease in (7, 8)]
-        assert all(-1 <= now - then <= 1 for now, then in zip(again, left, strict=True))
+        for now, then in zip(again, left, strict=True):
+            assert then - 1 - (time.monotonic() - began) <= now <= then + 1
+        renewed = time.monotonic()
         assert client.keep_alive(7).ttl == 30
-        assert client.time_to_live(7, keys=True).ttl in (29, 30)
+        assert client.time_to_live(7, keys=True).ttl >= 29 - (time.monotonic() - renewed)
     one.kill()
     one.start()
     with Client(one.endpoint) as client:
-        assert client.time_to_live(7).ttl >= 28, "the crash lost a keep-alive"
+        ttl = client.time_to_live(7).ttl
+        assert ttl >= 29 - (time.monotonic() - renewed), "the crash lost a keep-alive"
 
 
 @pytest.mark.slow(seconds=20)
 @pytest.mark.parametrize("victim", ["node", "consensus", "applier"])
 def test_crash_preserves_checkpointed_ttls(one: Node, victim: str) -> None:
     with Client(one.endpoint) as client:
+        granted = time.monotonic()
         client.grant(60, 7)
         client.put(b"k", b"v", lease=7)
         wait_until(lambda: client.time_to_live(7).ttl <= 55)
@@ -156,7 +161,8 @@ def test_crash_preserves_checkpointed_ttls(one: Node, victim: str) -> None:
             one.start()
         else:
             one.kill_process(victim)
-        assert 52 <= client.time_to_live(7, keys=True, timeout=20).ttl <= 57
+        ttl = client.time_to_live(7, keys=True, timeout=20).ttl
+        assert 59 - (time.monotonic() - granted) <= ttl <= 57
         assert list(client.time_to_live(7, keys=True).keys) == [b"k"]
         assert client.keep_alive(7).ttl == 60
         client.grant(2, 9)

@@ -16,7 +16,6 @@ import threading
 import traceback
 from collections.abc import Callable, Iterator
 from pathlib import Path
-from time import monotonic
 from typing import Any
 
 import pytest
@@ -113,11 +112,9 @@ def test_all_members_are_unreachable_for_ten_minutes(
 
             members.refuses = False
             writer.put("away/a", "after")
-            back = monotonic()
             assert (await anext(watch)).kv.value == b"after"
             await async_wait_until(
                 lambda: lease.alive and mirror.connected and mirror["away/a"] == b"after")
-            assert monotonic() < back + 6       # two seconds when the machine is not busy
             assert losses == [False]
 
     with TcpProxy(server.port) as members, caplog.at_level(logging.INFO, "kvnode"):

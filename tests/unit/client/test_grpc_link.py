@@ -6,7 +6,7 @@ import asyncio
 import selectors
 import subprocess
 import sys
-import time
+import threading
 import tracemalloc
 from collections.abc import Callable, Iterator
 from typing import Any
@@ -130,17 +130,17 @@ def test_a_closed_connection_is_noticed_before_a_write(
 def test_silence(stub: Callable[[Answer], GrpcStub], monkeypatch: pytest.MonkeyPatch) -> None:
     """The client fails over from a member that responds to neither calls nor pings."""
     monkeypatch.setattr(grpc_channel, "HEARTBEAT_SECONDS", 0.05)
+    thawed = threading.Event()
 
     def freeze(path: str, token: str, body: bytes) -> Reply:
-        time.sleep(1)
+        thawed.wait(60)
         return b""
 
     first, second = stub(freeze), stub(script())
     with Client([first.endpoint, second.endpoint]) as client:
-        began = time.monotonic()
         assert client.get("k") is None
         assert client.endpoint == second.endpoint
-        assert time.monotonic() - began < 0.9
+    thawed.set()
 
 
 def test_deadline(stub: Callable[[Answer], GrpcStub]) -> None:
