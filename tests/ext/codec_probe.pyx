@@ -12,7 +12,7 @@ from kvnode._core.bytes.buf cimport (
 from kvnode._core.bytes.protobuf_fields cimport Fields, fields_of, next_field
 from kvnode._core.bytes.slices cimport bytes_of, empty_buf, slice_of, take_bytes
 from kvnode._core.codec cimport envelope as env, lease_messages, watch_messages
-from kvnode._core.codec.request_checks cimport check_request
+from kvnode._core.codec.request_checks cimport Shape, inspect_request
 from kvnode._core.codec.kv_messages cimport *
 from kvnode._core.codec.watch_messages cimport WatchHead
 from kvnode._core.shared.codes cimport *
@@ -37,12 +37,13 @@ cdef kv_slice optional_slice(bytes data):
 # --- requests -----------------------------------------------------------------------------------
 
 def check(int kind, bytes body not None, int64_t max_txn_ops=128, Py_ssize_t times=1):
-    """Returns the code of check_request. Benchmarks repeat it `times` times."""
+    """Returns the code of inspect_request. Benchmarks repeat it `times` times."""
+    cdef Shape shape = Shape(0, 0, 0, 0)
     cdef Arena arena = Arena()
     cdef int code = CODE_OK
     for _ in range(times):
         kv_arena_reset(&arena.a)
-        code = check_request(kind, body, len(body), max_txn_ops, &arena.a)
+        code = inspect_request(kind, body, len(body), max_txn_ops, len(body), &arena.a, &shape)
     if arena.a.err:
         raise MemoryError
     return code

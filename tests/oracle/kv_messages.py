@@ -374,7 +374,7 @@ def too_many_ops(txn: dict[str, Any], txn_ops_max: int) -> bool:
 
 
 def check(kind: int, data: bytes, txn_ops_max: int = 128) -> Code:
-    """Returns the code that `_core/codec/kv_messages.check_request` must return."""
+    """Returns the code that `_core/codec/request_checks.inspect_request` must return."""
     code, fields = decode(kind, data)
     if code:
         return code

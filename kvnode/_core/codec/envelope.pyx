@@ -60,7 +60,7 @@ Invariants:
 3. Readers yield slices that are valid as long as their input is.
 
 The envelope has no checksums, because log records and transports have their own. Request bodies
-are validated by request_checks.check_request.
+are validated by request_checks.inspect_request.
 """
 
 from libc.stdint cimport uint16_t

@@ -95,14 +95,6 @@ def encode_delete_range(bytes key not None, bytes range_end not None=b"", bint p
     return take_bytes(&b)
 
 
-def encode_compact(int64_t revision, bint physical=False):
-    """Encodes a CompactionRequest."""
-    cdef kv_buf b = empty_buf()
-    put_int_field(&b, 0x08, <uint64_t>revision)
-    put_int_field(&b, 0x10, physical)
-    return take_bytes(&b)
-
-
 def encode_compare(bytes key not None, int result, int target, operand=None,
                    bytes range_end not None=b""):
     """Encodes a Compare. `operand` is an int, or bytes if the target is VALUE. None leaves it

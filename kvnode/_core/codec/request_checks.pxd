@@ -25,9 +25,6 @@ cdef int check_publication(const Publication *p, kv_arena *arena) noexcept nogil
 # Decodes and checks a body of any KIND_* that goes into the log or is a Range.
 # The items of PUT_BATCH and TXN_BATCH only have to decode, because the applier refuses them one by
 # one. But a transaction above max_txn_ops refuses its whole batch. Each one resets the arena.
-cdef int check_request(int kind, const uint8_t *p, size_t n, int64_t max_txn_ops,
-                       kv_arena *arena) noexcept nogil
-# check_request for a gateway. It also limits the size of each transaction in a batch, and adds to
-# *shape.
+# Also limits the size of each transaction in a batch, and adds to *shape.
 cdef int inspect_request(int kind, const uint8_t *p, size_t n, int64_t max_txn_ops,
                          size_t max_txn_bytes, kv_arena *arena, Shape *shape) noexcept nogil

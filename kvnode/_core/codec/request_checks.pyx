@@ -221,12 +221,6 @@ cdef int inspect_publication(kv_slice body, size_t max_put_bytes, kv_arena *aren
     return code
 
 
-cdef int check_request(int kind, const uint8_t *p, size_t n, int64_t max_txn_ops,
-                       kv_arena *arena) noexcept nogil:
-    cdef Shape unused = Shape(0, 0, 0, 0)
-    return inspect_request(kind, p, n, max_txn_ops, n, arena, &unused)
-
-
 cdef int inspect_request(int kind, const uint8_t *p, size_t n, int64_t max_txn_ops,
                          size_t max_txn_bytes, kv_arena *arena, Shape *shape) noexcept nogil:
     cdef int code

@@ -273,7 +273,7 @@ def test_repeated_member_costs_linear_time():
 def test_varints(value: int, text: str):
     encoded = bytes.fromhex(text)
     assert oracle.write_varint(value) == encoded
-    assert messages.encode_compact(value) == (b"\x08" + encoded if value else b"")
+    assert messages.encode_range(b"", limit=value) == (b"\x18" + encoded if value else b"")
     assert codec_probe.decode(Kind.COMPACT, b"\x08" + encoded)[1]["revision"] == value
     raw = codec_probe.encode_keyvalue(b"k", lease=value)
     assert len(raw) == 3 + (1 + len(encoded) if value else 0)
@@ -287,7 +287,6 @@ REQUEST = {
     "encode_put": (rpc_pb2.PutRequest, Kind.PUT),
     "encode_range": (rpc_pb2.RangeRequest, Kind.RANGE),
     "encode_delete_range": (rpc_pb2.DeleteRangeRequest, Kind.DELETE_RANGE),
-    "encode_compact": (rpc_pb2.CompactionRequest, Kind.COMPACT),
 }
 
 
@@ -558,7 +557,7 @@ CHECKS = [
     (Kind.TXN, txn([put(LONG), put(b"a"), put(b"a")]), Code.DUPLICATE_KEY),
     (Kind.TXN, txn([put(LONG)]), Code.OK),
     (Kind.TXN, txn([inner([], [get(b"a", range_end=LONG)])]), Code.OK),
-    (Kind.COMPACT, messages.encode_compact(5), Code.OK),
+    (Kind.COMPACT, rpc_pb2.CompactionRequest(revision=5).SerializeToString(), Code.OK),
     (Kind.PUT_BATCH, messages.encode_put_batch([b"", b"a", b"a"], [b""] * 3), Code.OK),
     (Kind.PUBLISH, messages.encode_put_batch([b"a", b"b"], [b""] * 2), Code.OK),
     (Kind.PUBLISH, messages.encode_put_batch([b"a", b"a"], [b""] * 2), Code.DUPLICATE_KEY),
