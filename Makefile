@@ -17,6 +17,7 @@
 # make bench-cleaning checks for 12 minutes that background work keeps up with writes
 # make fuzz          attacks every listener of a running cluster for SECONDS (600): ARGS=--help
 # make soak          uses the whole product for SECONDS (3600) while members are killed and frozen
+# make coverage      runs the tests, and lists the lines of Python that no process executed
 # make wheel         builds a source package and a wheel in dist/
 # make lint          checks style, types and imports
 # make data-rewrite  regenerates expected test outputs and generated tables
@@ -91,6 +92,13 @@ fuzz: setup
 
 soak: setup
 	@$(PY) -m tests.soak --seconds $(or $(SECONDS),3600) --seed $(or $(SEED),0) $(ARGS)
+
+# The report is printed even if a test fails.
+.PHONY: coverage
+coverage: setup
+	@rm -rf build/coverage
+	@$(PY) -m coverage run -m pytest -n auto -m "not slow and not clients and not deploy" $(ARGS); \
+	  status=$$?; $(PY) -m coverage combine -q && $(PY) -m coverage report && exit $$status
 
 # auditwheel bundles LMDB and nghttp2, and checks that the wheel runs with glibc 2.24.
 wheel: setup
