@@ -54,8 +54,7 @@ def healthy(cluster: Cluster, victim: Node) -> list[Node]:
 
 def wait_quarantined(cluster: Cluster, victim: Node) -> None:
     """Waits until requests, health checks and Status all report that the member is corrupt."""
-    wait_until(lambda: refusal(victim, write=True) == refusal(victim, write=False) == REFUSAL,
-               retry_on=grpc.RpcError)
+    wait_until(lambda: refusal(victim, write=True) == refusal(victim, write=False) == REFUSAL)
     alarm = '503 {"health":"false","reason":"ALARM CORRUPT"}'
     wait_until(lambda: page(victim, "/health").startswith(alarm))
     failed = "503 [-]data_corruption failed: alarm activated: CORRUPT"
@@ -173,7 +172,7 @@ def wait_serving(cluster: Cluster, victim: Node, ident: int, began: float) -> st
     """Waits until the member serves again. Its alarm may already have been cleared."""
     wait_until(lambda: not any(ident in alarmed(cluster.status(node)) for node in cluster.nodes),
                retry_on=grpc.RpcError)
-    wait_until(lambda: not refusal(victim, write=True), retry_on=grpc.RpcError)
+    wait_until(lambda: not refusal(victim, write=True))
     return f"served again after {time.monotonic() - began:.2f} s"
 
 
@@ -189,7 +188,7 @@ def test_quarantine_marker_cannot_be_written_at_first(cluster: Cluster) -> None:
     obstacle = mark.with_name("QUARANTINE.tmp")
     obstacle.mkdir()
     key = b"key/%d" % flip(victim, 4)
-    wait_until(lambda: refusal(victim, write=False) == REFUSAL, retry_on=grpc.RpcError)
+    wait_until(lambda: refusal(victim, write=False) == REFUSAL)
     with Reader(victim, key) as look:
         for _ in range(2):
             pid = victim.kill_process("applier")
@@ -260,7 +259,7 @@ def test_two_diverged_members_stop_until_the_alarm_is_disarmed(tmp_path: Path) -
             assert not (node.data_dir / "member" / "state" / "QUARANTINE").exists()
         disarm(cluster.nodes[0])
         for node in cluster.nodes:
-            wait_until(lambda: not refusal(node, write=True), retry_on=grpc.RpcError)  # noqa: B023
+            wait_until(lambda: not refusal(node, write=True))  # noqa: B023
         cluster.stop()
     finally:
         cluster.kill()

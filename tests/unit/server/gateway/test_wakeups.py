@@ -60,5 +60,5 @@ def test_the_socket_is_read_after_the_result_of_a_write_is_sent(
     gateway.native.on_socket()
     ping_without_an_edge(gateway, binding)
     applier.turn()
-    gateway.TURN()
+    gateway.turn()
     assert not gateway.native.socket.poll(0)
