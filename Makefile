@@ -21,7 +21,7 @@
 # make wheel         builds a source package and a wheel in dist/
 # make lint          checks style, types and imports
 # make data-rewrite  regenerates expected test outputs and generated tables
-.PHONY: setup run check test explore test-slow test-clients test-deploy bench bench-large bench-publish bench-core bench-costs bench-cleaning sim sim-many sim-bugs fuzz soak lint wheel data-rewrite clean
+.PHONY: setup run check test explore test-slow test-clients test-deploy bench bench-large bench-publish bench-core bench-costs bench-cleaning sim sim-many sim-bugs fuzz soak coverage lint wheel data-rewrite clean
 
 # Tests start many processes, so cache bytecode even if the environment disables it.
 unexport PYTHONDONTWRITEBYTECODE
@@ -94,10 +94,9 @@ soak: setup
 	@$(PY) -m tests.soak --seconds $(or $(SECONDS),3600) --seed $(or $(SEED),0) $(ARGS)
 
 # The report is printed even if a test fails.
-.PHONY: coverage
 coverage: setup
 	@rm -rf build/coverage
-	@$(PY) -m coverage run -m pytest -n auto -m "not slow and not clients and not deploy" $(ARGS); \
+	@$(PY) -m coverage run -m pytest -n auto $(QUICK) $(ARGS); \
 	  status=$$?; $(PY) -m coverage combine -q && $(PY) -m coverage report && exit $$status
 
 # auditwheel bundles LMDB and nghttp2, and checks that the wheel runs with glibc 2.24.

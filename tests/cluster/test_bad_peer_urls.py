@@ -29,6 +29,7 @@ int getaddrinfo(const char *name, const char *service, void *hints, void *found)
 """
 
 
+@pytest.mark.slow(seconds=20)
 def test_a_learner_with_an_unusable_url_is_only_unreachable(tmp_path: Path) -> None:
     with serving(Cluster(tmp_path, 3, "--election-timeout=3000")) as cluster:
         before = [node.process_ids() for node in cluster.nodes]
@@ -52,6 +53,7 @@ def test_a_learner_with_an_unusable_url_is_only_unreachable(tmp_path: Path) -> N
             client.member_remove(learner)
 
 
+@pytest.mark.slow(seconds=20)
 def test_a_name_lookup_that_hangs_delays_no_other_member(tmp_path: Path) -> None:
     library = tmp_path / "resolver.so"
     subprocess.run(["cc", "-shared", "-fPIC", "-xc", "-", "-o", library, "-ldl"],

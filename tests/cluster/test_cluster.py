@@ -128,6 +128,7 @@ def test_restarted_follower_catches_up_from_the_log(cluster: Cluster) -> None:
         assert [kv.value for kv in found.kvs] == [b"%d" % hard]
 
 
+@pytest.mark.slow(seconds=20)
 def test_processes_of_every_member_die_under_load(cluster: Cluster) -> None:
     writers = Writers(cluster.endpoints, count=3, timeout=60, pause=0.01)
     writers.start()

@@ -156,6 +156,7 @@ def test_bogus_peer_url_does_not_affect_availability(make: Callable[..., Cluster
         "etcdserver: re-configuration failed due to not enough started members")
 
 
+@pytest.mark.slow(seconds=20)
 def test_leadership_moves_on_request_and_changes_pass_through_followers(
     make: Callable[..., Cluster],
 ) -> None:

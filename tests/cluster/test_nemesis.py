@@ -38,6 +38,7 @@ def other(made: Trial, node: Node, number: int = 0) -> Node:
     return [n for n in made.cluster.nodes if n is not node][number]
 
 
+@pytest.mark.slow(seconds=20)
 def test_a_short_nemesis(tmp_path: Path) -> None:
     with trial("short nemesis", lambda: Cluster(tmp_path, 3, *FLAGS)) as made:
         kill_leader(made)
@@ -52,6 +53,7 @@ def test_a_short_nemesis(tmp_path: Path) -> None:
         made.wait_ops()
 
 
+@pytest.mark.slow(seconds=20)
 def test_a_member_that_joins_late(tmp_path: Path) -> None:
     """The other members have backed off by then, so it runs for some ticks with no configuration.
     """

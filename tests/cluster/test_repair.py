@@ -63,6 +63,7 @@ def wait_quarantined(cluster: Cluster, victim: Node) -> None:
                retry_on=grpc.RpcError)
 
 
+@pytest.mark.slow(seconds=20)
 def test_flipped_bytes_in_a_follower_and_in_the_leader(cluster: Cluster) -> None:
     cluster.start()
     load(cluster.leader())
@@ -86,6 +87,7 @@ def test_flipped_bytes_in_a_follower_and_in_the_leader(cluster: Cluster) -> None
               f"rounds, longest outage {silent:.2f} s")
 
 
+@pytest.mark.slow(seconds=20)
 def test_diverged_member_is_repaired(cluster: Cluster) -> None:
     """The member's hash differs from the majority's, although all its records are intact."""
     victim = cluster.nodes[1]

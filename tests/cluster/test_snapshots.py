@@ -38,6 +38,7 @@ def cluster(tmp_path: Path) -> Iterator[Cluster]:
         yield made
 
 
+@pytest.mark.slow(seconds=20)
 def test_follower_that_was_down_too_long_receives_a_snapshot(cluster: Cluster) -> None:
     follower = cluster.followers()[0]
     follower.kill()

@@ -82,6 +82,7 @@ def test_etcd_agrees_with_etcd(tmp_path: Path) -> None:
     assert len(report.texts) > 8
 
 
+@pytest.mark.slow(seconds=20)
 @pytest.mark.parametrize("seed", [21])
 def test_oracle_matches_etcd(tmp_path: Path, seed: int) -> None:
     @contextlib.contextmanager

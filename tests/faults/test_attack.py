@@ -199,6 +199,7 @@ def unread(target: Target, body: bytes, kind: int, most: int) -> int:
     return sent
 
 
+@pytest.mark.slow(seconds=20)
 def test_clients_that_never_read(target: Target) -> None:
     """Memory stays bounded however many 1 MiB responses a client leaves unread."""
     with Client(target.node.endpoint) as client:

@@ -79,6 +79,7 @@ def world(tmp_path_factory: pytest.TempPathFactory) -> Iterator[World]:
 COMMANDS = pytest.mark.parametrize("name", ["save", "restore", "migrate"])
 
 
+@pytest.mark.quick_cases(1)
 @COMMANDS
 def test_a_killed_command(world: World, tmp_path: Path, name: str) -> None:
     words = world.words(name, tmp_path / "new")

@@ -105,6 +105,7 @@ def kill_under_client(folder: Path, rounds: int, seed: int, node_share: float = 
     assert figures["events"] > 0
 
 
+@pytest.mark.slow(seconds=20)
 def test_clientv3_resumes_after_kills(tmp_path: Path) -> None:
     kill_under_client(tmp_path, rounds=20, seed=int(os.environ.get("KVNODE_SEED", 41)))
 

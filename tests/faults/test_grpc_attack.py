@@ -69,6 +69,7 @@ def headers(path: str) -> list[tuple[str, str]]:
             ("content-type", "application/grpc"), ("te", "trailers")]
 
 
+@pytest.mark.slow(seconds=20)
 def test_ten_thousand_resets(target: Target) -> None:
     http2 = client()
     http2.initiate_connection()
@@ -174,6 +175,7 @@ def fill(target: Target) -> None:
     target.before = target.look()
 
 
+@pytest.mark.slow(seconds=20)
 def test_clients_that_stop_reading_a_large_range(target: Target) -> None:
     """Thirty clients leave a total of 2 GB of responses unread."""
     fill(target)
@@ -200,6 +202,7 @@ def test_clients_that_stop_reading_a_large_range(target: Target) -> None:
         target.check("30 clients that stop reading a range of 64 MiB", growth_max=120 * MIB)
 
 
+@pytest.mark.slow(seconds=20)
 def test_watchers_that_stop_reading(target: Target) -> None:
     with contextlib.ExitStack() as stack:
         for _ in range(20):

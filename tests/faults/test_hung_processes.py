@@ -41,6 +41,7 @@ def is_live(node: Node) -> bool:
     return ask(node.port, "GET", "/livez")[0] == 200
 
 
+@pytest.mark.quick_cases(1)
 @pytest.mark.parametrize("title", ["applier", "consensus", "supervisor"])
 def test_a_stopped_process_of_an_idle_follower_is_reported(cluster: Cluster, title: str) -> None:
     node = cluster.followers()[0]

@@ -83,6 +83,7 @@ def test_cut_connections(tmp_path: Path) -> None:
     assert verdict.unknown == 0     # lost responses are replayed from the session's window
 
 
+@pytest.mark.slow(seconds=20)
 def test_cut_connections_without_the_window_are_noticed(tmp_path: Path) -> None:
     verdict = cut_connections(tmp_path, answers=600, seed=7, window=False)
     assert verdict.doubled > 0

@@ -73,6 +73,7 @@ def attack(node: Node, name: str, seconds: float) -> None:
             assert isinstance(answer, pb.PutResponse) and answer.header.revision == revision, answer
 
 
+@pytest.mark.quick_cases(1)
 @pytest.mark.parametrize("name", ["gzip logins", "unfinished WebSocket messages", "unread pings"])
 def test_an_attack_stays_within_a_small_limit(tmp_path: Path, name: str) -> None:
     with bounded(tmp_path, 192 * MIB) as node:
@@ -86,6 +87,7 @@ def test_an_attack_stays_within_the_default_limit(tmp_path: Path, name: str) -> 
         attack(node, name, 6)
 
 
+@pytest.mark.slow(seconds=20)
 def test_large_puts_on_one_connection_wait(tmp_path: Path) -> None:
     request = pb.PutRequest(key=b"k", value=bytes(1_000_000)).SerializeToString()
     with bounded(tmp_path) as node, grpc.insecure_channel(node.address) as channel:

@@ -167,6 +167,7 @@ def caught(bench: Bench, count: int) -> int:
     return 0
 
 
+@pytest.mark.slow(seconds=20)
 def test_a_few_cuts(disk: CutDisk) -> None:
     assert rounds(Bench(disk, SEED), 5) > 0
 

@@ -225,6 +225,7 @@ def large(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[tuple[Node
     made.stop()
 
 
+@pytest.mark.slow(seconds=20)
 def test_large_response_uses_bounded_memory(large: tuple[Node, int, int]) -> None:
     """No process buffers the whole response, whether it is unary, sorted or streamed."""
     node, keys, value_bytes = large

@@ -194,6 +194,7 @@ def test_large_response_to_a_slow_reader(servers: Servers) -> None:
     assert values[0] == values[1] and len(values[0]) == BIG
 
 
+@pytest.mark.slow(seconds=20)
 def test_behind_a_go_reverse_proxy(servers: Servers) -> None:
     program = etcd.find("reverseproxy")
     assert program is not None

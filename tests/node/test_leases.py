@@ -97,6 +97,7 @@ def test_a_lease_that_expires_under_a_corrupt_alarm_ends_afterwards(one: Node) -
         wait_until(lambda: client.time_to_live(lease.id).ttl == -1)
 
 
+@pytest.mark.quick_cases(1)
 def test_basic_lease_operations(node: Node) -> None:
     with Client(node.endpoint) as client:
         for number, ttl in ((7, 500), (8, 100), (-9, 300)):

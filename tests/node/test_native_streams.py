@@ -192,6 +192,7 @@ def test_full_window_does_not_block_other_streams(binding: Binding) -> None:
     assert events(binding, 1, 31)[-1] == (0, b"w", last)
 
 
+@pytest.mark.slow(seconds=20)
 def test_stalled_watcher_uses_little_memory(node: Node, connect: Connect) -> None:
     """Its events stay in the store, and it receives all of them later."""
     lazy, writer = connect(1), connect()

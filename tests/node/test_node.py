@@ -92,6 +92,7 @@ def test_basic_operations(node: Node) -> None:
         assert client.put(b"a", b"2", prev_kv=True).prev_kv.value == b"1"
 
 
+@pytest.mark.quick_cases(3)
 @pytest.mark.parametrize("role", ["gateway", "consensus", "applier"])
 def test_killed_process_is_restarted(node: Node, role: str) -> None:
     with Client(node.endpoint, timeout=20) as client:

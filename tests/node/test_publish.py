@@ -67,6 +67,7 @@ def test_each_put_obeys_max_request_bytes(tmp_path: Path) -> None:
                 assert send(node, Publish((Put(b"a", bytes(9999)), Put(b"b", bytes(size))))) == code
 
 
+@pytest.mark.slow(seconds=20)
 @pytest.mark.parametrize(("count", "key_bytes"), [
     (1000, 20),
     pytest.param(PUBLISH_CHANGES_MAX, 20, marks=pytest.mark.slow(seconds=20)),

@@ -33,6 +33,7 @@ def fill(node: Node, user: str, sessions: int, requests: int) -> None:
                 assert binding.ask(Kind.TXN_BATCH, REFUSED, sequence).code == Code.OK
 
 
+@pytest.mark.slow(seconds=20)
 @pytest.mark.parametrize(("sessions", "requests"), [
     (12, 70),
     pytest.param(1, 2200, marks=pytest.mark.slow(seconds=10)),

@@ -131,6 +131,7 @@ def paused(node: Node, env: dict[str, str], path: Path) -> tuple[Save, bytes]:
     return download, expected
 
 
+@pytest.mark.quick_cases(1)
 @PHASES
 def test_compaction_and_defragmentation(tmp_path: Path, env: dict[str, str]) -> None:
     with loaded(tmp_path, env) as (node, client):
@@ -154,6 +155,7 @@ def test_compaction_and_defragmentation(tmp_path: Path, env: dict[str, str]) -> 
         wait_until(lambda: not spools(node), "the spool is closed")
 
 
+@pytest.mark.quick_cases(1)
 @PHASES
 def test_growth_of_the_database(tmp_path: Path, env: dict[str, str]) -> None:
     small_map = env | {"KVNODE_TEST_MAP_BYTES": str(16 * MIB)}

@@ -44,6 +44,7 @@ def output(folder: Path, *command: str | Path, status: int = 0, **variables: str
     return done.stdout
 
 
+@pytest.mark.starts_server
 def test_each_test_of_an_application_gets_an_empty_node(tmp_path: Path) -> None:
     (tmp_path / "test_application.py").write_text(APPLICATION_TESTS)
     said = output(

@@ -23,6 +23,7 @@ socket.recv()
 """
 
 
+@pytest.mark.starts_server
 def test_python_client_passes(capsys: pytest.CaptureFixture[str]) -> None:
     adapter = [sys.executable, str(ROOT / "examples" / "conformance_adapter.py")]
     cases = "resending/lost-response,watch/resume-after-event"
@@ -42,6 +43,7 @@ def test_cases_of_undeclared_parts_are_skipped(
     assert capsys.readouterr().out.endswith("2 passed, 0 failed, 3 skipped (no login, watch)\n")
 
 
+@pytest.mark.slow(seconds=20)
 @pytest.mark.parametrize(("program", "explanation"), [
     pytest.param(REQ_CLIENT, "from a DEALER socket, one frame of 32 bytes", id="REQ"),
     pytest.param("print('hi'); input(); input()", "write logs to standard error",

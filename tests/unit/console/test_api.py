@@ -37,6 +37,7 @@ def listing(console: Console, folder: bytes) -> list[tuple[str, int | None]]:
     return entries
 
 
+@pytest.mark.quick_cases(1)
 def test_folders_against_a_model(console: Console, store: Client) -> None:
     rng = random.Random(1)
     parts = [b"/", b"/", b"a", b"0", b".", b"\0", b"\xff", b"\\", "é".encode()]

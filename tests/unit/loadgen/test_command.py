@@ -117,6 +117,7 @@ def test_a_signal_leaves_no_keys(node: Node, client: Client, number: int) -> Non
     assert not client.range("", prefix=True).kvs and not client.leases().leases
 
 
+@pytest.mark.quick_cases(1)
 @pytest.mark.parametrize("way", ["https", "curve", pytest.param("etcd", marks=pytest.mark.slow)])
 def test_a_restricted_user_over_an_encrypted_port(bench: Bench, tmp_path: Path, way: str) -> None:
     if way == "etcd" and find("etcd") is None:

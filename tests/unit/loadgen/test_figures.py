@@ -138,6 +138,7 @@ def test_a_narrow_terminal_shows_each_figure(
     assert all(cell in said for table in tables(run) for row in table.rows for cell in row)
 
 
+@pytest.mark.slow(seconds=20)
 def test_the_report_tells_the_break_between_rounds_from_an_outage() -> None:
     assert render(run_of(turn([100]), turn([100]))).count("round 2") == 2
 

@@ -47,6 +47,7 @@ def quota_of(stack: ExitStack, target: Target) -> Quota:
     return stack.enter_context(closing(Quota(target, stack.enter_context(target.client()))))
 
 
+@pytest.mark.quick_cases(1)
 @pytest.mark.parametrize("value_size", [10, 2100])
 @pytest.mark.parametrize("way", ["grpc", ETCD])
 def test_a_load_stops_before_the_quota(tmp_path: Path, way: str, value_size: int) -> None:

@@ -91,6 +91,7 @@ def test_errors_are_not_throughput(node: Node, way: str) -> None:
     assert (figures.count, figures.rate) == (0, 0)
 
 
+@pytest.mark.quick_cases(1)
 @pytest.mark.parametrize("warm_up", [0, 0.1])
 def test_a_rate_that_is_out_of_reach_leaves_no_request_uncounted(
     node: Node, warm_up: float

@@ -133,6 +133,7 @@ def test_if_revision_sees_any_change_since_the_review(
         plan_prune(store).apply(**ANY, if_revision=reviewed)
 
 
+@pytest.mark.slow(seconds=20)
 @on_one_store
 @pytest.mark.parametrize("guard_bytes", [0, MIB])
 def test_random_stores_against_a_model(
@@ -278,6 +279,7 @@ def test_max_rate(store: StoreUnderTest) -> None:
     assert time.monotonic() - begun >= 0.29 and result.revision == plan.revision + 3
 
 
+@pytest.mark.quick_cases(1)
 def test_a_reader_never_sees_half_of_a_publication(store: StoreUnderTest) -> None:
     def publish(turns: range) -> None:
         for turn in turns:

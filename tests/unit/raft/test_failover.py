@@ -45,6 +45,7 @@ def ticks_without_leader(size: int, seed: int) -> int:
     raise AssertionError("no leader was elected")
 
 
+@pytest.mark.quick_cases(1)
 @pytest.mark.parametrize("size", [3, 5, 7])
 def test_failover_rarely_waits_for_an_election_timeout(size: int) -> None:
     slow = [seed for seed in range(SEEDS) if ticks_without_leader(size, seed) >= 10]

@@ -94,6 +94,7 @@ def run(etcd: Etcd, seed: int, count: int) -> None:
         maker.revision, maker.compacted = mvcc.revision, mvcc.compacted
 
 
+@pytest.mark.slow(seconds=20)
 @pytest.mark.parametrize(
     "count", [500, pytest.param(20_000, marks=pytest.mark.slow(seconds=200))]
 )

@@ -37,6 +37,7 @@ def machine() -> Machine:
     return Machine(MemStore(), 1, 1)
 
 
+@pytest.mark.quick_cases(1)
 @pytest.mark.parametrize("seed", range(3))
 def test_guards_find_exactly_the_changes_that_the_history_shows(seed: int) -> None:
     rng, pair = random.Random(seed), Pair(MemStore())

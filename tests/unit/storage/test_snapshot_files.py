@@ -132,6 +132,7 @@ install(opened, 60, 1)
 """
 
 
+@pytest.mark.quick_cases(2)
 @pytest.mark.parametrize("point", POINTS)
 def test_killed_at(
     point: str, tmp_path: Path, snapshot: tuple[OutgoingFile, Content],

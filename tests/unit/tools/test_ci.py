@@ -41,6 +41,7 @@ def run(folder: Path, tests: str, *words: str) -> subprocess.CompletedProcess[st
     return subprocess.run(command, cwd=folder, capture_output=True, text=True)
 
 
+@pytest.mark.slow(seconds=20)
 def test_a_test_that_passes_on_retry_is_flaky_and_fails_the_run(tmp_path: Path) -> None:
     done = run(tmp_path, FLAKY, "-p", "tools.again", "-n", "1")
     assert done.returncode == 1, done.stdout

@@ -68,6 +68,7 @@ def test_make_run_builds_only_what_is_needed_and_only_once(tree: Path) -> None:
     assert len([name for name in names if name.endswith(".so")]) == len(SMALL)
 
 
+@pytest.mark.slow(seconds=20)
 @pytest.mark.parametrize(("file", "old", "new"), [
     ("pyproject.toml", '"pyzmq>=', '"six", "pyzmq>='),
     ("uv.lock", "https://files.pythonhosted.org/", "https://mirror.example/"),

@@ -86,6 +86,7 @@ def build(message: Message, given: dict[str, Any]) -> Message:
     return message
 
 
+@pytest.mark.quick_cases(20)
 @pytest.mark.parametrize("kind", KINDS, ids=lambda kind: kind.DESCRIPTOR.name)
 @settings(max_examples=8)
 @given(data=st.data())

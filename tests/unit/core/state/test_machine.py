@@ -42,6 +42,7 @@ def run(pair: Pair, maker: LogMaker, calls: int) -> None:
         maker.saw(pair.machine)
 
 
+@pytest.mark.quick_cases(4)
 @pytest.mark.parametrize("kind", ["memory", "lmdb"])
 @pytest.mark.parametrize("seed", SEEDS)
 def test_responses_match_the_model(kind: str, seed: int, tmp_path: Path) -> None:
@@ -59,6 +60,7 @@ def test_responses_match_the_model(kind: str, seed: int, tmp_path: Path) -> None
     check_state(pair.store, pair.model.mvcc, freed=True)
 
 
+@pytest.mark.quick_cases(2)
 @pytest.mark.parametrize("seed", SEEDS)
 def test_reads_at_every_revision(seed: int) -> None:
     """Histories survive updates, deletes, compaction and every amount of freeing."""

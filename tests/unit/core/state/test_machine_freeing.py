@@ -31,6 +31,7 @@ def read(reader: RangeReader, request: Range) -> tuple[int, bytes]:
     return reader.serve(Kind.RANGE, request.encode())
 
 
+@pytest.mark.slow(seconds=20)
 def test_key_with_many_versions_is_freed_in_linear_time() -> None:
     pair = Pair(MemStore())
     for start in range(0, 20_000, 2_000):
@@ -81,6 +82,7 @@ def overwritten_at_random(seed: int) -> Pair:
     return pair
 
 
+@pytest.mark.slow(seconds=20)
 def test_scattered_records_are_deleted_oldest_first() -> None:
     """Otherwise each flush would rewrite pages all over the tree."""
     pair = overwritten_at_random(0)
@@ -94,6 +96,7 @@ def test_scattered_records_are_deleted_oldest_first() -> None:
     check_state(pair.store, pair.model.mvcc, freed=True)
 
 
+@pytest.mark.slow(seconds=20)
 @pytest.mark.parametrize("seed", range(3))
 def test_restarts_and_compactions_within_a_window_leave_nothing(seed: int) -> None:
     rng = random.Random(seed)
@@ -108,6 +111,7 @@ def test_restarts_and_compactions_within_a_window_leave_nothing(seed: int) -> No
     check_state(pair.store, pair.model.mvcc, freed=True)
 
 
+@pytest.mark.slow(seconds=20)
 def test_a_snapshot_calls_a_compaction_finished_only_after_the_last_deletion() -> None:
     pair = overwritten_at_random(0)
     more = True

@@ -25,6 +25,7 @@ from tests.unit.core.state.session_client import Client
 REFUSED = PutBatch((Put(b""),) * 40)        # its outcome takes 98 bytes
 
 
+@pytest.mark.quick_cases(1)
 @pytest.mark.parametrize("seed", range(3))
 def test_limits_hold_and_no_sequence_is_executed_twice(seed: int) -> None:
     rng = random.Random(seed)

@@ -480,6 +480,7 @@ class Chaos:
         assert self.site.hub.watchers == live and self.site.hub.slow == 0
 
 
+@pytest.mark.quick_cases(8)
 @pytest.mark.parametrize("seed", range(30))
 def test_random_histories(seed: int) -> None:
     chaos = Chaos(seed)

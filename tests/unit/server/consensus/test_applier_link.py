@@ -156,6 +156,7 @@ def test_a_new_applier_receives_the_entries_it_lacks() -> None:
     assert harness.applied == [b"one", b"two", b"three"]
 
 
+@pytest.mark.quick_cases(20)
 @pytest.mark.parametrize("seed", range(60))
 def test_only_the_committed_log_is_applied(seed: int) -> None:
     rng = random.Random(seed)

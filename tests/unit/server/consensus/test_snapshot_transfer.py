@@ -148,6 +148,7 @@ def file(seed: int, size: int, index: int = 50, term: int = 2) -> tuple[FileName
     return FileName(index, term, seed, size), content
 
 
+@pytest.mark.quick_cases(20)
 @pytest.mark.parametrize("seed", range(60))
 def test_file_arrives_intact_over_a_faulty_network(seed: int) -> None:
     net = Net(seed, loss=(seed % 4) * 0.1)

@@ -313,6 +313,7 @@ def run_until_crash(
     return disk, acked, vote
 
 
+@pytest.mark.quick_cases(2)
 @pytest.mark.parametrize("first", range(0, 200, 50))
 def test_power_cuts_lose_nothing_acknowledged(first: int) -> None:
     """Each seed has four kills or power cuts, which can occur at any point of a rotation."""
