@@ -80,7 +80,7 @@ _TARGET_FLAGS = (
 _LISTS = choice("lists", "A list is one json value, or has numbered keys, or padded "
                 "ones that sort as its items do  [json]", ("json", "numbered", "padded"))
 _FILE_FLAGS = (
-    Flag("format", "jsonl, yaml, json, toml, env, properties, manifests, files, consul or etcdctl"
+    Flag("format", "jsonl, yaml, json, toml, env, properties, files, consul or etcdctl"
          "  [by extension and content]", None, "WORD"),
     _LISTS,
     number("json-depth", "A map or list this deep in its file is one JSON value", None, 0),

@@ -12,7 +12,6 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import Literal
 
 import msgspec
 
@@ -77,8 +76,7 @@ class Collector:
         self.file_names: list[str] = []
         self.file = -1              # the number of the file that records and problems belong to
         self.layers = Layers()      # all documents, if they are to be merged or checked
-        self.kinds: dict[int, Literal["tree", "json"]] = {}
-        """The files that are in `layers`, and those whose values are JSON."""
+        self.layered_files: set[int] = set()    # the numbers of the files in `layers`
         self._progress = progress
         self._skip_invalid = skip_invalid
         self._record_bytes_max = record_bytes_max
@@ -116,7 +114,7 @@ class Collector:
     def add_layer(self, layer: Map) -> None:
         """Adds the tree of the current file to `layers`, if they are needed."""
         if self._keeps_layers:
-            self.kinds[self.file] = "tree"
+            self.layered_files.add(self.file)
             self.layers.add(layer)
 
     def add(self, name: bytes, value: bytes, line: int = 0, column: int = 0) -> None:

@@ -11,18 +11,8 @@ from typing import BinaryIO, TypeVar
 from kvnode.pipeline.collector import Collector
 from kvnode.pipeline.errors import PipelineError, check_switches
 from kvnode.pipeline.finding import Finder, reporting
-from kvnode.pipeline.formats import (
-    assignments,
-    detection,
-    documents,
-    dumps,
-    jsonl,
-    manifests,
-    stand_ins,
-    tree,
-)
+from kvnode.pipeline.formats import assignments, detection, documents, dumps, jsonl, stand_ins, tree
 from kvnode.pipeline.formats.flattening import flatten
-from kvnode.pipeline.formats.resources import Resources
 from kvnode.pipeline.shape import OPTIONS_FILE, Shape, combine, ignoring, make_shape
 
 PathName = str | os.PathLike[str]
@@ -32,13 +22,13 @@ _STDIN = "-"
 _BUFFER_BYTES = 256 << 10
 _TREES = ("yaml", "json", "toml")
 _DUMPS = {"consul": dumps.read_consul, "etcdctl": dumps.read_etcdctl}
-FORMATS = ("jsonl", *_TREES, "env", "properties", "manifests", "files", *_DUMPS)
+FORMATS = ("jsonl", *_TREES, "env", "properties", "files", *_DUMPS)
 
 
 class Files:
     """A source that consists of files and folders. The path "-" is standard input.
 
-    format: jsonl, yaml, json, toml, env, properties, manifests, files, consul or etcdctl. By
+    format: jsonl, yaml, json, toml, env, properties, files, consul or etcdctl. By
         default, each file's extension and content decide.
     strip_newline: for the format `files`, drop one newline at the end of each value.
     allow_encrypted: read encrypted files and pointers, such as those of Git LFS, as they are.
@@ -127,7 +117,6 @@ class _FileReader:
         self._files = files
         self._shape = shape
         self._out = out
-        self._resources = Resources()
 
     def read_file(self, path: str, name: str) -> None:
         with reporting(path, self._out), open(path, "rb", _BUFFER_BYTES) as file:
@@ -169,10 +158,7 @@ class _FileReader:
         if self._shape.file_names is False:
             stem = ""
         folder = os.fsencode(stem + "/") if stem else b""
-        if format == "manifests":
-            out.kinds[out.file] = "json"
-            manifests.read_manifests(data, self._resources, out)
-        elif format in _DUMPS:
+        if format in _DUMPS:
             _DUMPS[format](data, out)
         elif format == "env":
             assignments.read_env(data, folder, out)

@@ -16,7 +16,7 @@ from kvnode.base.extras import need
 from kvnode.pipeline.collector import Collector
 from kvnode.pipeline.errors import PipelineError, Problem, SourceError, place
 from kvnode.pipeline.formats import detection, documents
-from kvnode.pipeline.formats.tree import Entry, Literal, Map, below, parse_literal, plain
+from kvnode.pipeline.formats.tree import Entry, Map, below, parse_literal, plain
 
 Schema = str | os.PathLike[str] | Mapping[str, Any]
 
@@ -99,10 +99,8 @@ def _whole_tree(out: Collector) -> Map:
     if out.override:    # what a later layer has replaced has no keys
         out.layers.replaced.clear()
     for record in out.contents.records:
-        if (kind := out.kinds.get(record.file)) != "tree":
-            text = record.value.decode(errors="replace")
-            entry = Entry("", record.file, record.line, 0,
-                          Literal(text, text) if kind == "json" else text)
+        if record.file not in out.layered_files:
+            entry = Entry("", record.file, record.line, 0, record.value.decode(errors="replace"))
             name = os.fsdecode(record.key.removeprefix(out.prefix))
             out.layers.add(below(name.split("/"), entry))
     hidden = [
@@ -120,8 +118,7 @@ def _problem(error: Any, root: Map, out: Collector) -> Problem:
     names = [*map(str, error.absolute_path)]
     entry = Entry("", 0, 0 if names else 1, 0, root)
     for name in names:
-        if isinstance(entry.value, Map):    # the JSON of a manifest has no places
-            entry = entry.value.entries[name]
+        entry = entry.value.entries[name]
     if error.validator == "additionalProperties" and isinstance(entry.value, Map):
         extras = (one for one in entry.value.entries.values() if _is_unexpected(one.name, error))
         entry = next(extras, entry)

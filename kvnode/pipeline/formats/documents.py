@@ -13,7 +13,7 @@ import re
 import tomllib
 from bisect import bisect_left
 from collections import defaultdict
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from datetime import date, time
 from pathlib import Path
 from typing import Any
@@ -24,7 +24,6 @@ import yaml
 from kvnode.pipeline.collector import Collector
 from kvnode.pipeline.errors import PipelineError
 from kvnode.pipeline.formats.tree import DocumentError, Entry, List, Map, is_null, unquoted
-from kvnode.pipeline.formats.yaml_events import event_reader
 
 _JSON_STRING = re.compile(r'"[^"\\]*(?:\\.[^"\\]*)*"\s*(:?)')
 _TOML_NAME = re.compile(r"""(?:^|[\[.{,])\s*("[^"]*"|'[^']*'|[\w-]+)\s*(?=[=.\]])""")
@@ -32,6 +31,8 @@ _TOML_DEEP_NAME = re.compile(
     r"""(?:^|[\[{,])(?:[ \t]*+(?:"(?:[^"\\\n]|\\.)*+"|'[^'\n]*+'|[\w-]++)[ \t]*+\.){100}""", re.M)
 """The parser's time and memory grow with the square of a dotted name's length."""
 _YAML_TAG = "tag:yaml.org,2002:"
+_TAG_DIRECTIVE = re.compile(rb"%TAG[ \t]+![\w!-]*[ \t]+[!-~]*")
+_DIRECTIVES_MAX, _DIRECTIVE_BYTES_MAX = 100, 200
 _NODE_BYTES = 64    # what an alias is charged for each node, besides its text
 _DEPTH_MAX = 150
 _TOO_DEEP = "the document is nested too deeply"
@@ -176,7 +177,7 @@ class _YamlParser:
     def documents(self) -> list[Entry]:
         roots = []
         try:
-            self._next = event_reader(self._data)
+            self._next = _event_reader(self._data)
             while not isinstance(event := self._next(), yaml.StreamEndEvent):
                 if isinstance(event, yaml.DocumentStartEvent):
                     self._anchors.clear()
@@ -248,6 +249,17 @@ class _YamlParser:
                 for entry in other.entries.values():
                     merged.setdefault(entry.name, entry)
         return Map(merged | _map(own, self._out).entries)
+
+
+def _event_reader(data: bytes) -> Callable[[], Any]:
+    """Returns a function that returns the next event, and None after the last. Errors: YAMLError.
+
+    libyaml compares each %TAG with all others, and copies its prefix for each use.
+    """
+    found = _TAG_DIRECTIVE.findall(data.replace(b"\0", b""))     # it also reads UTF-16
+    if len(set(found)) > _DIRECTIVES_MAX or any(len(one) > _DIRECTIVE_BYTES_MAX for one in found):
+        raise yaml.MarkedYAMLError(problem="the %TAG directives are too many or too long")
+    return yaml.CSafeLoader(data).get_event
 
 
 def _line_of(event: Any) -> int:

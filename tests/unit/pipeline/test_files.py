@@ -56,9 +56,12 @@ def test_ordinary_files_are_recognized(name: str, text: str, key: bytes) -> None
     assert pairs(read_text(text, name)) == {key: b"3"}
 
 
-def test_a_document_that_resembles_a_manifest_gets_a_hint() -> None:
-    [problem] = read_text("kind: shop\nmetadata: {owner: me}", "a.yml").problems
-    assert "--format yaml" in problem.reason
+def test_files_for_kubernetes_are_plain_documents(tmp_path: Path) -> None:
+    write_files(tmp_path, {"kustomization.yaml": "apiVersion: v1beta1\nkind: Kustomization",
+                           "pod.json": '{"kind": "Pod", "metadata": {"name": "a"}}'})
+    assert pairs(read(Files(tmp_path))) == {
+        b"kustomization/apiVersion": b"v1beta1", b"kustomization/kind": b"Kustomization",
+        b"pod/kind": b"Pod", b"pod/metadata/name": b"a"}
 
 
 def test_a_file_name_cannot_forge_a_line_of_the_log(tmp_path: Path) -> None:

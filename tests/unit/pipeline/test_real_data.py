@@ -7,13 +7,12 @@ import os
 import shutil
 import subprocess
 import sys
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from itertools import islice
 from pathlib import Path
 
 import pytest
 
-from kvnode.pipeline.formats.go_yaml import documents
 from tests.support.node import ROOT
 from tests.unit.pipeline.store import StoreUnderTest
 
@@ -43,12 +42,6 @@ def run_all_commands(
     return imported
 
 
-def objects_in(folder: Path) -> Iterator[dict]:
-    for path in folder.rglob("*.yaml"):
-        for _, value in documents(path.read_bytes(), lambda line, text: pytest.fail(text)):
-            yield from value.get("items", [value])
-
-
 @pytest.mark.slow(seconds=30)
 def test_kube_prometheus(store: StoreUnderTest) -> None:
     if not KUBE_PROMETHEUS.is_dir():
@@ -57,18 +50,15 @@ def test_kube_prometheus(store: StoreUnderTest) -> None:
     big = {"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "big"},
            "data": {f"part-{i}": "0123456789abcde\n" * 4096 for i in range(22)}}
     (folder / "big.json").write_text(json.dumps(big))
-    expected = [big, *objects_in(folder)]
+    expected = {f"/files/{path.relative_to(folder)}": path.read_text()
+                for path in folder.rglob("*") if path.is_file()}
 
     def edit() -> None:
         (folder / "big.json").unlink()
         [service] = folder.rglob("grafana-service.yaml")
         service.write_text(service.read_text().replace("3000", "3001"))
 
-    stored = run_all_commands(store, "manifests", "/registry/", edit)
-    objects = [json.loads(value) for value in stored.values()]
-    assert len(objects) == len(expected) == 132 and all(one in objects for one in expected)
-    assert "/registry/monitoring.coreos.com/prometheuses/monitoring/k8s" in stored
-    assert "/registry/services/specs/monitoring/grafana" in stored
+    assert run_all_commands(store, "manifests --format files", "/files/", edit) == expected
 
 
 @pytest.fixture(scope="module", params=[2000, pytest.param(None, marks=pytest.mark.slow)])

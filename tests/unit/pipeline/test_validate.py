@@ -140,20 +140,16 @@ def test_links_cannot_multiply_a_source() -> None:
 
 
 LONG = "x" * 50_000
-MANIFEST = "apiVersion: v1\nkind: ConfigMap\nmetadata: {name: a}\n"
 NAMES = [f"k{number}" for number in range(5000)]
 HOSTILE = {
     "aliases.yml": f"a: &a {LONG}\nb: [{'*a,' * 15_000}]",
-    "aliases of a manifest.yml": f"{MANIFEST}a: &a {LONG}\nb: [{'*a,' * 15_000}]",
-    "aliases as names.yml": f"{MANIFEST}a: &a {LONG}\nb: {{{'*a : 1,' * 8000}}}",
+    "aliases as names.yml": f"a: &a {LONG}\nb: {{{'*a : 1,' * 8000}}}",
     "long name.yml": f"? {LONG}\n: {{{', '.join(NAMES)}}}",
     "long name.json": json.dumps({LONG: dict.fromkeys(NAMES, 1)}),
     "long name.toml": f"[{LONG}]\n" + "".join(f"{name}=1\n" for name in NAMES),
     "dots.toml": "a." * 50_000 + "a=1",
     "long number.toml": "a=0x" + "f" * 50_000,
-    "long kind.json": json.dumps({"apiVersion": "v1", "kind": LONG, "items": [{}] * 10_000}),
-    "bad items.json": json.dumps({"apiVersion": "v1", "kind": "List", "items": [1] * 20_000}),
-    "directives.yml": MANIFEST + "---\n%a\n" * 10_000,
+    "directives.yml": "a: 1\n" + "---\n%a\n" * 10_000,
     "spaces.env": "a=1" + " " * 100_000 + "b",
     "quotes.env": "a='\nb=\"\n" * 10_000,
     "continued.properties": "a=" + "b\\\n" * 30_000,
@@ -179,13 +175,12 @@ def test_time_and_memory_follow_the_size_of_the_input(name: str) -> None:
     assert time.process_time() - begun < 15
 
 
-@pytest.mark.parametrize("body", ["a: 1", MANIFEST])
 @pytest.mark.parametrize("head", [
     f"%TAG !a! tag:yaml.org,2002:{LONG}\n", "".join(f"%TAG !{name}! a\r" for name in NAMES)],
     ids=["long", "many"])
-def test_tag_directives_are_bounded(head: str, body: str) -> None:
-    write_files(".", {"a.yml": f"{head}---\n{body}"})
-    for format in (None, "manifests", "files"):
+def test_tag_directives_are_bounded(head: str) -> None:
+    write_files(".", {"a.yml": f"{head}---\na: 1"})
+    for format in (None, "files"):
         assert "%TAG" in problems(Files("a.yml", format=format))[0]
 
 
@@ -217,14 +212,13 @@ def test_a_file_cannot_forge_a_line_of_the_log(store: StoreUnderTest, flags: str
     twice = f"{json.dumps(evil)}: 1, " * 2
     write_files("c", {
         "::error::a.yml": "[", "b.jsonl": json.dumps({evil: 1}), "c.json": json.dumps({evil: evil}),
-        "d.yml": f"{MANIFEST}data: {{{twice}}}", "e.json": f'{{{twice} "a": 1}}',
-        "f.json": json.dumps({"apiVersion": "v1", "kind": evil})})
+        "d.yml": f"data: {{{twice}}}", "e.json": f'{{{twice} "a": 1}}'})
     write_files("c", {"s.json": '{"additionalProperties": false}'})
     with pytest.MonkeyPatch.context() as patch:
         patch.chdir("c")
         status = 3 if "schema" in flags else 0
-        printed = store.run(f"import c.json d.yml --dry-run {flags}", status)
-        printed += store.run("validate ::error::a.yml b.jsonl e.json f.json", 3)
+        printed = store.run(f"import c.json --dry-run {flags}", status)
+        printed += store.run("validate ::error::a.yml b.jsonl d.yml e.json", 3)
     assert "::error::" in printed and "##[" not in printed
     assert all(line.isprintable() and not line.strip().startswith("::")
                for line in printed.split("\n"))
