@@ -1,4 +1,4 @@
-"""Takes a backup of a cluster and schedules the next one. Callers: cli/backup, archiver.
+"""Takes a backup of a cluster. Callers: cli/backup, archiver.
 
 The snapshot is first downloaded into a local file (`scratch`). This way a slow object store does
 not pin pages of the member's database, and the snapshot is verified before it is stored.
@@ -27,8 +27,6 @@ from kvnode.etcd_files.saving import receive
 from kvnode.etcd_files.source import Source
 
 NO_KEY = b"\0"          # an unlikely key, read only for the response header
-PAUSE_SECONDS = 60.0
-PAUSE_SECONDS_MAX = 3600.0
 
 
 def scratch(destination: str = "") -> BinaryIO:
@@ -87,21 +85,3 @@ def report(client: Client, backup: Backup) -> None:
     except RequestError as error:
         if error.code != Code.UNKNOWN_KIND:      # etcd does not have this request
             raise
-
-
-def due_in(client: Client, archive: Archive, every: float) -> float:
-    """Returns the seconds until the next backup is due, or 0 if it is due now.
-
-    The time of the last backup is read from the archive, so that a service in a restart loop does
-    not displace the older backups.
-    """
-    now, cluster = time.time(), f"{client.range(NO_KEY).header.cluster_id:x}"
-    # Ignore backups from the future, in case the clock was set back.
-    last = max((backup.taken for backup in archive.backups()
-                if backup.cluster == cluster and backup.taken <= now), default=0)
-    return max(0.0, last + every - now)
-
-
-def retry_in(failures: int, every: float) -> float:
-    """Returns the seconds to wait after this many consecutive failures."""
-    return min(PAUSE_SECONDS * 2.0 ** min(failures - 1, 10), PAUSE_SECONDS_MAX, every)

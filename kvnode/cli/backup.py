@@ -11,13 +11,13 @@ import time
 from collections.abc import Callable, Iterator
 from datetime import UTC, datetime, timedelta
 from functools import partial
-from typing import TYPE_CHECKING, Any, NoReturn
+from typing import TYPE_CHECKING, Any
 
 from kvnode.base.errors import CorruptionError, KvnodeError
 from kvnode.base.times import parse_period, parse_when, to_ms
 from kvnode.cli.backup_flags import ENCRYPT_TO, IDENTITY, open_archive
 from kvnode.cli.cluster_view import human_bytes
-from kvnode.cli.fault import EXIT_ARGS, EXIT_ERROR, EXIT_IO, Fault, hint_for
+from kvnode.cli.fault import EXIT_ARGS, EXIT_ERROR, EXIT_IO, Fault
 from kvnode.cli.flags import Args, Flag, choice, command, positional, switch
 from kvnode.cli.printing import duration, report, write_line
 from kvnode.cli.session import client_command, connect, connect_with, endpoints, warn_if_unavailable
@@ -55,7 +55,7 @@ def _address(text: str) -> tuple[str, int]:
     "[list|verify|restore]",
     _PLACE,
     switch("follow", "Keep running and also store every change, so that any second restores"),
-    Flag("every", "Keep running and back up at this interval, such as 6h  [24h with --follow]", 0,
+    Flag("every", "With --follow, take a new snapshot this often  [24h]", 0,
          "DURATION", parse=_seconds),
     Flag("keep", "Number of verified backups of this cluster to keep; with --follow, a period such "
          "as 30d  [all]", 0, "N|PERIOD", parse=_count_or_period),
@@ -68,7 +68,6 @@ def take(args: Args) -> None:
     See also `kvnode backup list --help`, `verify` and `restore`.
 
     kvnode backup --to /var/backups/kvnode --keep 30                for cron
-    kvnode backup --to s3://bucket/folder --every 6h --keep 30      for a service
     kvnode backup --to s3://bucket/folder --follow --keep 30d       to go back to any second
 
     For s3://, set AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY and AWS_REGION. For a provider other
@@ -85,13 +84,13 @@ def take(args: Args) -> None:
     if args.keep and args.follow != isinstance(args.keep, timedelta):
         raise Fault("--keep is a period with --follow, and a number of backups without it",
                     EXIT_ARGS, "use --follow --keep 30d, or --keep 30")
+    if args.every and not args.follow:
+        raise Fault("--every needs --follow", EXIT_ARGS, "to repeat a plain backup, use cron")
     if args.listen_metrics and not args.follow:
         raise Fault("--listen-metrics needs --follow", EXIT_ARGS)
     archive = open_archive(args.to, args)
     if args.follow:
         _follow(args, archive)
-    elif args.every:
-        _repeat(args, archive, args.every)
     else:
         _take(args, archive)
 
@@ -154,27 +153,6 @@ def _take(args: Args, archive: Archive) -> None:
     if args.keep:
         for old in archive.keep(args.keep, backup):
             _log(f"backup {old.name} is removed: --keep {args.keep}")
-
-
-def _repeat(args: Args, archive: Archive, every: float) -> NoReturn:
-    """Takes a backup whenever one is due, and keeps retrying after failures."""
-    from kvnode.backup import job
-
-    failures = 0
-    while True:
-        try:
-            with connect(args, timeout=_CALL_SECONDS) as client:
-                rest = job.due_in(client, archive, every)
-            if not rest:
-                _take(args, archive)
-            failures = 0
-        except (KvnodeError, OSError) as error:
-            failures += 1
-            rest = job.retry_in(failures, every)
-            _log(f"the backup failed, the next try is in {duration(rest)}: {error}")
-            if hint := hint_for(error):
-                _log(f"hint: {hint}")
-        time.sleep(rest)
 
 
 def _log(text: str) -> None:

@@ -87,28 +87,6 @@ def test_documented_backup_commands_work(
     assert ": damaged: " in capfd.readouterr().err
 
 
-def test_periodic_backup_retries_after_a_failure(
-    cluster: Node, tmp_path: Path, capfd: pytest.CaptureFixture[str],
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
-    """The first attempt fails, the retry succeeds, and the next backup is due an hour later."""
-    slept = []
-
-    def sleep(seconds: float) -> None:
-        slept.append(seconds)
-        monkeypatch.setenv("KVNODE_ENDPOINTS", f"http://{cluster.address}")
-        if len(slept) == 3:
-            raise KeyboardInterrupt
-
-    monkeypatch.setenv("KVNODE_ENDPOINTS", "http://127.0.0.1:1")
-    monkeypatch.setattr("kvnode.cli.backup.time.sleep", sleep)
-    assert run(["backup", "--to", str(tmp_path / "b"), "--every=1h", "--command-timeout=1s"]) == 5
-    out = capfd.readouterr().out
-    assert re.search(r"Z the backup failed, the next try is in 1m0s: no response from .*\n", out)
-    assert out.count(" is verified: ") == 1
-    assert slept[:2] == [60, 0] and 3500 < slept[2] <= 3600
-
-
 def test_backup_of_etcd(tmp_path: Path, capfd: pytest.CaptureFixture[str]) -> None:
     if find("etcd") is None:
         pytest.skip(why_missing())

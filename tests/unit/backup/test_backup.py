@@ -14,7 +14,6 @@ import pytest
 from kvnode.backup import archive as module
 from kvnode.backup.archive import ABANDONED_SECONDS, Archive, Backup
 from kvnode.backup.choosing import choose
-from kvnode.backup.job import PAUSE_SECONDS_MAX, retry_in
 from kvnode.backup.storage import Folder
 from kvnode.base.errors import CallerError, CorruptionError
 
@@ -116,11 +115,6 @@ def test_the_newest_backups_of_each_cluster_are_kept(tmp_path: Path) -> None:
     late = add(archive, taken=5)                      # the clock was set back
     assert archive.keep(1, late) == own[1:]
     assert archive.backups() == [*others, late]
-
-
-def test_retries_back_off() -> None:
-    assert [retry_in(count, 6 * 3600) for count in (1, 2, 3)] == [60, 120, 240]
-    assert retry_in(5000, 6 * 3600) == PAUSE_SECONDS_MAX and retry_in(9, 5) == 5
 
 
 def test_unrelated_folders_are_left_alone(tmp_path: Path) -> None:
