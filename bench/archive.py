@@ -134,7 +134,7 @@ def restore(options: Options, scale: float) -> Iterator[Figure]:
     with running(options, "kvnode") as side, _archiving(side) as (_, archive):
         _load(side, TXNS, **load)
         _catch_up(side, archive)
-        restoring = _timed("backup", "restore", "--from", archive.storage.place,
+        restoring = _timed("backup", "restore", "--archive", archive.storage.place,
                            "--data-dir", Path(archive.storage.place, "restored"))
     yield Figure("writing to etcd, s", writing)
     yield Figure("restoring, s", restoring)

@@ -30,12 +30,12 @@ flags:
   auto-compaction-retention: 1h
 
 backup:
-  to: ""                  # s3://bucket/folder, or a folder under /backups; empty: no backups
+  archive: ""             # s3://bucket/folder, or a folder under /backups; empty: no backups
   claim: ""               # an existing PersistentVolumeClaim to mount at /backups
   schedule: "17 2 * * *"
-  keep: 30                # a number of backups
-  follow: false           # true: the archiver stores every change, and replaces `schedule` and `keep`
-  keepFor: 30d            # how far back the archive goes
+  keepLast: 30            # a number of backups
+  follow: false           # true: the archiver stores every change, and replaces `schedule` and `keepLast`
+  keep: 30d               # how far back the archive goes
   encryptTo: []           # public keys of age, such as age1...
   identitySecret: ""      # its key `identity` is a private key; only maintenance pods get it
   envSecret: ""           # variables such as AWS_ACCESS_KEY_ID, ETCDCTL_USER and ETCDCTL_PASSWORD

@@ -15,7 +15,7 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import NamedTuple
 
-from kvnode.base.errors import CallerError, DiskError
+from kvnode.base.errors import ArgumentError, DiskError
 from kvnode.storage.files import fsync_dir
 from kvnode.storage.whole_file import whole_file
 
@@ -33,7 +33,7 @@ def open_storage(place: str) -> Storage:
     if "://" in place:
         return Bucket(place)
     if not place:
-        raise CallerError("specify a folder or a URL such as s3://bucket/folder")
+        raise ArgumentError("specify a folder or a URL such as s3://bucket/folder")
     return Folder(place)
 
 
@@ -102,8 +102,8 @@ class Bucket:
             # whole request. With the default of 30 s, no part would arrive below 2.2 Mbit/s.
             self.store = from_url(url, client_options={"allow_http": True, "timeout": "10m"})
         except (BaseError, ValueError) as error:
-            raise CallerError(f"{url}: {_first_line(error)}; give a folder, or a URL such as "
-                              "s3://bucket/folder") from None
+            raise ArgumentError(f"{url}: {_first_line(error)}; give a folder, or a URL such as "
+                                "s3://bucket/folder") from None
 
     @contextmanager
     def _errors(self) -> Iterator[None]:

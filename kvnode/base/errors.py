@@ -62,6 +62,10 @@ class LockLostError(CallerError):
         super().__init__(f"the lock {text} is not held: nothing was executed")
 
 
+class ArgumentError(CallerError):
+    """The arguments of a call are wrong in themselves, whatever the store or the disk holds."""
+
+
 class ConfigError(CallerError):
     """A flag, variable or file value is not usable."""
 

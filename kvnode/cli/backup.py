@@ -9,18 +9,25 @@ import json
 import sys
 import time
 from collections.abc import Callable, Iterator
-from datetime import UTC, datetime, timedelta
+from datetime import UTC, datetime
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from kvnode.base.errors import CorruptionError, KvnodeError
-from kvnode.base.times import parse_period, parse_when, to_ms
+from kvnode.base.times import parse_period, to_ms
 from kvnode.cli.backup_flags import ENCRYPT_TO, IDENTITY, open_archive
 from kvnode.cli.cluster_view import human_bytes
 from kvnode.cli.fault import EXIT_ARGS, EXIT_ERROR, EXIT_IO, Fault
-from kvnode.cli.flags import Args, Flag, choice, command, positional, switch
+from kvnode.cli.flags import Args, Flag, command, number, positional, switch, when
 from kvnode.cli.printing import duration, report, write_line
-from kvnode.cli.session import client_command, connect, connect_with, endpoints, warn_if_unavailable
+from kvnode.cli.session import (
+    SIMPLE_OR_JSON,
+    client_command,
+    connect,
+    connect_with,
+    endpoints,
+    warn_if_unavailable,
+)
 from kvnode.cli.snapshot import RESTORE_FLAGS, restore_member
 
 if TYPE_CHECKING:
@@ -31,7 +38,7 @@ _Row = tuple[dict[str, Any], str]
 """An item of `backup list`, for JSON and as a line."""
 _SPARE_BYTES = 256 << 10     # otherwise the archiver keeps buffers of 8 MiB after its snapshots
 _CALL_SECONDS = 30.0
-_PLACE = Flag("to from", "A directory, or a URL such as s3://bucket/folder", metavar="PLACE")
+_PLACE = Flag("archive", "A directory, or a URL such as s3://bucket/folder", metavar="PLACE")
 
 
 def _seconds(text: str) -> float:
@@ -40,8 +47,10 @@ def _seconds(text: str) -> float:
     return seconds
 
 
-def _count_or_period(text: str) -> int | timedelta:
-    return int(text) if text.isdecimal() else timedelta(seconds=_seconds(text))
+def _period_to_keep(text: str) -> float:
+    if text.isdecimal():
+        raise ValueError("must be a period such as 30d; for a number of backups, use --keep-last")
+    return _seconds(text)
 
 
 def _address(text: str) -> tuple[str, int]:
@@ -57,8 +66,9 @@ def _address(text: str) -> tuple[str, int]:
     switch("follow", "Keep running and also store every change, so that any second restores"),
     Flag("every", "With --follow, take a new snapshot this often  [24h]", 0,
          "DURATION", parse=_seconds),
-    Flag("keep", "Number of verified backups of this cluster to keep; with --follow, a period such "
-         "as 30d  [all]", 0, "N|PERIOD", parse=_count_or_period),
+    Flag("keep", "With --follow, keep this much of the past, such as 30d  [all]", 0, "DURATION",
+         parse=_period_to_keep),
+    number("keep-last", "Without --follow, keep so many backups of this cluster  [all]", 0, 0),
     Flag("listen-metrics", "With --follow, serve /metrics here", None, "HOST:PORT", parse=_address),
     ENCRYPT_TO,
 )
@@ -67,8 +77,8 @@ def take(args: Args) -> None:
 
     See also `kvnode backup list --help`, `verify` and `restore`.
 
-    kvnode backup --to /var/backups/kvnode --keep 30                for cron
-    kvnode backup --to s3://bucket/folder --follow --keep 30d       to go back to any second
+    kvnode backup --archive /var/backups/kvnode --keep-last 30           for cron
+    kvnode backup --archive s3://bucket/folder --follow --keep 30d       to go back to any second
 
     For s3://, set AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY and AWS_REGION. For a provider other
     than Amazon, also set AWS_ENDPOINT_URL.
@@ -80,15 +90,16 @@ def take(args: Args) -> None:
     already stored. The exit status is 0 if the backup is verified.
     """
     positional(args, 0, "backup expects list, verify, restore, or only flags",
-               "see `kvnode backup --help`")
-    if args.keep and args.follow != isinstance(args.keep, timedelta):
-        raise Fault("--keep is a period with --follow, and a number of backups without it",
-                    EXIT_ARGS, "use --follow --keep 30d, or --keep 30")
+               "`kvnode backup --archive PLACE` takes a backup")
+    if args.keep and not args.follow:
+        raise Fault("--keep needs --follow", EXIT_ARGS, "--keep-last 30 keeps 30 plain backups")
+    if args.keep_last and args.follow:
+        raise Fault("--keep-last counts plain backups", EXIT_ARGS, "with --follow, use --keep 30d")
     if args.every and not args.follow:
         raise Fault("--every needs --follow", EXIT_ARGS, "to repeat a plain backup, use cron")
     if args.listen_metrics and not args.follow:
         raise Fault("--listen-metrics needs --follow", EXIT_ARGS)
-    archive = open_archive(args.to, args)
+    archive = open_archive(args)
     if args.follow:
         _follow(args, archive)
     else:
@@ -114,8 +125,7 @@ def _follow(args: Args, archive: Archive) -> None:
 
     archiver = Archiver(
         archive, partial(connect_at, WatchClient, CALL_SECONDS),
-        partial(connect_at, Client, _CALL_SECONDS), _log, args.every,
-        args.keep and args.keep.total_seconds())
+        partial(connect_at, Client, _CALL_SECONDS), _log, args.every, args.keep)
     if args.listen_metrics:
         host, port = args.listen_metrics
         try:
@@ -127,8 +137,8 @@ def _follow(args: Args, archive: Archive) -> None:
 
     async def run() -> None:
         running = asyncio.create_task(archiver.run())
-        for number in signal.SIGTERM, signal.SIGINT:
-            asyncio.get_running_loop().add_signal_handler(number, running.cancel)
+        for stop in signal.SIGTERM, signal.SIGINT:
+            asyncio.get_running_loop().add_signal_handler(stop, running.cancel)
         await asyncio.wait([running])
         if not running.cancelled():
             running.result()
@@ -150,9 +160,9 @@ def _take(args: Args, archive: Archive) -> None:
             job.report(client, backup)
         except KvnodeError as error:
             report(f"Warning: the cluster's metrics will not show this backup: {error}")
-    if args.keep:
-        for old in archive.keep(args.keep, backup):
-            _log(f"backup {old.name} is removed: --keep {args.keep}")
+    if args.keep_last:
+        for old in archive.keep(args.keep_last, backup):
+            _log(f"backup {old.name} is removed: --keep-last {args.keep_last}")
 
 
 def _log(text: str) -> None:
@@ -160,23 +170,22 @@ def _log(text: str) -> None:
     sys.stdout.flush()
 
 
-@command("", _PLACE, choice("write-out w", "simple or json  [simple]", ("simple", "json")))
+@command("", _PLACE, SIMPLE_OR_JSON)
 def list_backups(args: Args) -> None:
     """Lists the verified backups, and the periods in which every second can be restored.
 
-    kvnode backup list --from s3://bucket/folder
+    kvnode backup list --archive s3://bucket/folder
     """
     from kvnode.backup.periods import list_periods
 
-    positional(args, 0, "backup list takes no arguments", "give the location with --from PLACE")
-    archive = open_archive(args.to, args)
+    archive = open_archive(args)
     rows = [*map(_backup_row, archive.backups()), *_period_rows(list_periods(archive))]
     if args.write_out == "json":
         write_line(json.dumps([row for row, _ in rows]))
     elif rows:
         write_line("\n".join(line for _, line in rows))
     else:
-        report(f"Note: there is no backup in {args.to}")
+        report(f"Note: there is no backup in {args.archive}")
 
 
 def _backup_row(backup: Backup) -> _Row:
@@ -215,7 +224,7 @@ def _period_rows(periods: list[Period]) -> Iterator[_Row]:
 @client_command(
     "[NAME]...", _PLACE, IDENTITY,
     Flag("against", "Also restore the newest revision, and compare every key with this cluster",
-         None, "ENDPOINT,..."))
+         None, "URLS", repeats=True))
 def verify(args: Args) -> int:
     """Reads and checks the named backups and histories, or all of them.
 
@@ -223,8 +232,8 @@ def verify(args: Args) -> int:
     a backup is damaged, if the identity does not decrypt one, if there are no backups, or if the
     archive differs from the cluster. With --against, TMPDIR needs twice the size of the database.
 
-    kvnode backup verify --from /var/backups/kvnode
-    kvnode backup verify --from s3://bucket/folder --against http://10.0.0.1:2379
+    kvnode backup verify --archive /var/backups/kvnode
+    kvnode backup verify --archive s3://bucket/folder --against http://10.0.0.1:2379
     """
     from kvnode.backup import drill
     from kvnode.backup.choosing import missing_after
@@ -232,7 +241,7 @@ def verify(args: Args) -> int:
 
     if args.against == "":
         raise Fault("--against is empty", EXIT_ARGS, "give an endpoint of the cluster")
-    archive = open_archive(args.to, args)
+    archive = open_archive(args)
     backups = archive.backups()
     periods = all_periods = list_periods(archive)
     if names := args.positional:
@@ -241,7 +250,7 @@ def verify(args: Args) -> int:
         backups = [one for one in backups if one.name in names or one.history in names]
         periods = [one for one in periods if one.history in names]
     elif not backups:
-        raise Fault(f"there is no backup in {args.to}")
+        raise Fault(f"there is no backup in {args.archive}")
     if args.against:        # first, because the cluster will compact the archive's last revision
         with connect(args, args.against, _CALL_SECONDS) as client:
             same = drill.compare(archive, periods, client)
@@ -279,8 +288,8 @@ def _check(name: str, verify: Callable[[], bool]) -> bool:
 
 @command(
     "[NAME]", _PLACE, IDENTITY,
-    Flag("at", "Restore the state at this time, such as 2027-01-05T14:03:00Z or 15m, or at this "
-         "revision", None, "TIME", parse=parse_when),
+    when("at", "Restore this revision, or a time such as 2027-01-05T14:03Z or 15m (ago)",
+         default=None),
     *RESTORE_FLAGS)
 def restore(args: Args) -> None:
     """Creates a member's data directory from a backup.
@@ -288,23 +297,21 @@ def restore(args: Args) -> None:
     It restores the newest state, or that of --at. NAME is a backup or a history, from `kvnode
     backup list`. Afterwards, start the node with the same member flags.
 
-    kvnode backup restore --from s3://bucket/folder --data-dir /var/lib/kvnode
-    kvnode backup restore --from s3://bucket/folder --data-dir /var/lib/kvnode --revision 81234
-    kvnode backup restore --from s3://bucket/folder --data-dir DIR --at 2027-01-05T14:03:00Z
+    kvnode backup restore --archive s3://bucket/folder --data-dir /var/lib/kvnode
+    kvnode backup restore --archive s3://bucket/folder --data-dir /var/lib/kvnode --at 81234
+    kvnode backup restore --archive s3://bucket/folder --data-dir DIR --at 2027-01-05T14:03:00Z
 
-    To restore several members, run it on one machine. On the others, give the NAME and --revision
+    To restore several members, run it on one machine. On the others, give the NAME and --at
     that it prints. All need the same --initial-cluster.
     """
     from kvnode.backup.choosing import choose
 
     (name,) = positional(args, 1, "backup restore takes one name") if args.positional else ("",)
-    if args.at is not None and args.revision:
-        raise Fault("--at and --revision both say what to restore", EXIT_ARGS, "give one of them")
     if isinstance(args.at, int) and args.at < 1:
         raise Fault(f"there is no revision {args.at}: revisions start at 1", EXIT_ARGS)
-    archive = open_archive(args.to, args)
+    archive = open_archive(args)
     point = (choose(archive, name, time_ms=to_ms(args.at)) if isinstance(args.at, datetime)
-             else choose(archive, name, args.at or args.revision))
+             else choose(archive, name, args.at or 0))
     restore_member(args, f"{point.snapshot.name} at revision {point.revision}",
                    partial(point.download, archive), point.revision, changes=point.changes())
 

@@ -43,17 +43,17 @@ def open_source(args: Args, progress: Progress) -> ArchiveSource | None:
         return None
     from kvnode.backup.source import ArchiveSource
 
-    return ArchiveSource(open_archive(args.archive, args), args.history, progress)
+    return ArchiveSource(open_archive(args), args.history, progress)
 
 
-def open_archive(place: str, args: Args) -> Archive:
-    """Opens a folder or a URL, with the keys of those flags above that the command has.
+def open_archive(args: Args) -> Archive:
+    """Opens --archive, with the keys of those flags above that the command has.
 
     Errors: Fault, CallerError.
     """
-    if not place:
-        raise Fault("no backup location is given", EXIT_ARGS,
-                    "add --to or --from, with a folder or a URL such as s3://bucket/folder")
+    if not args.archive:
+        raise Fault("no archive is given", EXIT_ARGS,
+                    "add --archive, with a folder or a URL such as s3://bucket/folder")
     from kvnode.backup.archive import Archive
     from kvnode.backup.encryption import Keys
     from kvnode.backup.storage import open_storage
@@ -65,4 +65,4 @@ def open_archive(place: str, args: Args) -> Archive:
                     identities.split(",") if identities else ())
     except CallerError as error:
         raise Fault(str(error), EXIT_ARGS) from None
-    return Archive(open_storage(place), keys)
+    return Archive(open_storage(args.archive), keys)

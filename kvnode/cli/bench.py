@@ -19,7 +19,7 @@ from kvnode.base.durations import parse_duration
 from kvnode.base.errors import ConfigError
 from kvnode.base.option_parsers import parse_size
 from kvnode.cli import session
-from kvnode.cli.fault import EXIT_ARGS, EXIT_ERROR, EXIT_FEATURE, EXIT_IO, Fault
+from kvnode.cli.fault import EXIT_ARGS, EXIT_ERROR, EXIT_IO, Fault
 from kvnode.cli.flags import Args, Flag, choice, command, number, positional, refuse_both, switch
 from kvnode.cli.printing import report, write_line
 from kvnode.cli.session import client_command
@@ -44,12 +44,12 @@ def _size(names: str, help: str) -> Flag:
 _FIELDS = {
     "clients": number("clients", "Requests in flight, at most", None, 1),
     "conns": number("conns", "Connections, which are spread over the endpoints", None, 1),
-    "rate": number("rate put-rate", "Requests per second; 0 is as fast as possible", None, 0),
-    "total": number("total put-total", "Send this many requests, without a warm-up", None, 1),
+    "rate": number("rate", "Requests per second; 0 is as fast as possible", None, 0),
+    "total": number("total", "Send this many requests, without a warm-up", None, 1),
     "duration": _duration("duration", "How long each turn is measured"),
     "warm_up": _duration("warm-up", "How long each turn runs before it is measured"),
     "max_written": _size("max-written", "End a turn when it has written this much"),
-    "nodes": number("nodes", "Nodes of the Kubernetes cluster", None, 1),
+    "nodes": number("kubernetes-nodes", "Nodes of the Kubernetes cluster", None, 1),
     "seed": number("seed", "Seed for the choice of requests and keys", None, 0),
     "count": number("key-space-size", "Number of keys", None, 1),
     "key_size": _size("key-size", "Pad keys to this size; they have about 55 bytes without it"),
@@ -58,8 +58,8 @@ _FIELDS = {
     "limit": number("limit", "Keys per range, or per page of a list", None, 0),
     "keys_only": switch("keys-only", "Read keys without their values", None),
     "streams": number("streams", "Watch streams; this adds watchers to any workload", None, 1),
-    "per_stream": number("watch-per-stream watchers-per-stream", "Watches per stream", None, 1),
-    "prev_kv": switch("prevkv", "Watch events include the previous value", None),
+    "per_stream": number("watch-per-stream", "Watches per stream", None, 1),
+    "prev_kv": switch("prev-kv", "Watch events include the previous value", None),
     "compact_interval": _duration("compact-interval", "With --compact, compact this often"),
 }
 """The flags that set a field of the workload."""
@@ -75,9 +75,9 @@ _LOAD = (
     number("rounds", f"Turns of each target  [1; {ROUNDS_TO_COMPARE} in a comparison]", None, 1),
     *_OUTPUT,
     switch("verify", "Check each response and event, and read the keys back at the end"),
-    switch("keep", "Leave the keys in the store, and use those that an earlier --keep has left"),
+    switch("keep-keys", "Leave the keys in the store, and use those that an earlier run has left"),
     switch("compact", "Allow compactions, which discard the history of the whole store"),
-    Flag("prefix", "The run's own prefix starts with this  [/kvnode-bench/]"),
+    Flag("prefix", "The run makes its own folder in this one  [/kvnode-bench/]", metavar="PREFIX"),
     *_FIELDS.values(),
     switch("sequential-keys", "Use each key in turn"),
     switch("count-only", "Count all keys instead of reading one"),
@@ -128,7 +128,7 @@ def sweep(args: Args) -> int:
     kvnode bench sweep kubernetes --slo 'p99<100ms'
 
     The load is the number of nodes if the workload has nodes, and otherwise the rate. The search
-    starts at --nodes or --rate.
+    starts at --kubernetes-nodes or --rate.
     """
     from kvnode.loadgen import runner
     from kvnode.loadgen.objectives import parse_objectives
@@ -186,7 +186,7 @@ bench = {"": run_command, "sweep": sweep, "compare": compare, "show": show}
 def _checking_arguments(args: Args) -> Iterator[None]:
     """Checks the output flags, and treats a ConfigError as a wrong argument."""
     if session.flag(args, "write_out", "simple") not in ("simple", "table", "json"):
-        raise Fault("kvnode bench writes only a table or json", EXIT_FEATURE)
+        raise Fault("kvnode bench writes only a table or json", EXIT_ARGS)
     for path in map(Path, filter(None, (args.save, args.report))):
         if path.is_dir() or not path.parent.is_dir():
             raise Fault(f"can't write {path}: name a file in a folder that exists", EXIT_IO)
@@ -244,8 +244,9 @@ def _measure(
     run = Run(targets={}, cases=[], objectives=args.slo, verified=args.verify)
     status = EXIT_ERROR
     view = LiveView()
-    sandboxes = [Sandbox(target, view, parent=args.prefix or PARENT_PREFIX, verify=args.verify,
-                         compact=args.compact, keep=args.keep) for target in targets]
+    parent = (args.prefix or PARENT_PREFIX).removesuffix("/") + "/"
+    sandboxes = [Sandbox(target, view, parent=parent, verify=args.verify,
+                         compact=args.compact, keep=args.keep_keys) for target in targets]
     try:
         with ExitStack() as handlers, view, ExitStack() as stack:
             for sandbox in sandboxes:
@@ -257,7 +258,7 @@ def _measure(
                     before = signal.signal(kind, lambda *_: setattr(view, "stopped", True))
                     handlers.callback(signal.signal, kind, before)
             measure(sandboxes, run)
-            view.say("finishing" if args.keep else "removing the keys")
+            view.say("finishing" if args.keep_keys else "removing the keys")
     finally:
         run.leftovers = [sandbox.leftover for sandbox in sandboxes if sandbox.leftover]
         if run.capacities or any(case.turns for case in run.cases):

@@ -51,6 +51,13 @@ class Fault(Exception):
         super().__init__(text)
 
 
+class UsageFault(Fault):
+    """A wrong flag or argument, for which etcdctl has another `status` than EXIT_ARGS.
+
+    Only etcd's commands exit with `status`. Our own exit with EXIT_ARGS.
+    """
+
+
 @contextmanager
 def partly_done(what: str) -> Iterator[None]:
     """Wraps a series of writes, so that a timeout says `what` instead of "nothing was changed"."""

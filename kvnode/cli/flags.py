@@ -4,6 +4,9 @@ Parsing follows Go's pflag, which etcdctl uses: flags may appear anywhere before
 start with a dash, switches accept --prefix=false, and the error messages are the same. argparse
 does none of this by itself. Importing it would also add 0.4 times Python's start-up time to
 `kvnode get` (click: 2.5 times).
+
+Our own commands are stricter, as docs/flags.md says. They refuse a flag that is given twice, a flag
+in the place of a value, and an argument that they would ignore.
 """
 
 from __future__ import annotations
@@ -15,11 +18,23 @@ from types import SimpleNamespace
 from typing import Any, NamedTuple
 
 from kvnode.base.times import format_time, parse_when
-from kvnode.cli.fault import EXIT_ARGS, Fault
+from kvnode.cli.fault import EXIT_ARGS, Fault, UsageFault
 from kvnode.cli.printing import report
 
 INT64_MIN, INT64_MAX = -(1 << 63), (1 << 63) - 1
 _QUOTED_MAX = 60        # characters of a wrong value that an error repeats
+_HELP = ("-h", "--help")
+_ETCD_COMMANDS = frozenset({
+    "alarm", "auth", "check", "compaction", "completion", "defrag", "del", "downgrade", "elect",
+    "endpoint", "get", "lease", "lock", "make-mirror", "member", "move-leader", "options", "put",
+    "role", "snapshot", "txn", "user", "version", "watch",
+    "serve", "config",      # both take the flags of etcd itself
+})
+
+
+def is_own(name: str) -> bool:
+    """Returns whether a command, such as "backup list", has kvnode's rules instead of etcd's."""
+    return name.partition(" ")[0] not in _ETCD_COMMANDS
 
 
 class Args(SimpleNamespace):
@@ -50,7 +65,7 @@ class Flag(NamedTuple):
     parse: Callable[[str], Any] = str
     """Converts the value, or raises ValueError."""
     repeats: bool = False
-    """Whether repeated values are joined with commas. Otherwise the last one wins."""
+    """Whether it is a list, whose repeated values are joined with commas."""
 
     @property
     def name(self) -> str:
@@ -100,7 +115,7 @@ def number(
     return Flag(names, help, default, "INT", parse=parse)
 
 
-def when(names: str, help: str, begins: bool = False) -> Flag:
+def when(names: str, help: str, begins: bool = False, default: int | None = 0) -> Flag:
     """Returns a flag that accepts a revision or a time. Its value is an int or a datetime.
 
     A time that was pasted from `history` gets a note, unless the flag `begins` a period.
@@ -112,7 +127,7 @@ def when(names: str, help: str, begins: bool = False) -> Flag:
                    "`kvnode history` lists with this time", "to include one, give its revision")
         return value
 
-    return Flag(names, help, 0, "WHEN", parse=parse)
+    return Flag(names, help, default, "WHEN", parse=parse)
 
 
 def parse_int64(text: str | bytes, error: Fault, base: int = 10) -> int:
@@ -151,6 +166,7 @@ class Command(NamedTuple):
         """Parses the arguments that follow the command's name. Errors: Fault."""
         flags = by_spelling((*self.flags, *self.shared))
         args = Args(positional=[], **{flag.name: flag.default for flag in flags.values()})
+        given: set[str] = set()
         rest = iter(argv)
         for word in rest:
             if word == "--":
@@ -158,14 +174,64 @@ class Command(NamedTuple):
                 args.positional += rest
             elif len(word) < 2 or word[0] != "-":
                 args.positional.append(word)
-            elif word in ("-h", "--help"):
+            elif word in _HELP:
                 args.help = True
             else:
-                flag, value = _read_flag(name, word, rest, flags)
+                flag, value = self._read_flag(name, word, rest, flags)
+                if flag.name in given and not flag.repeats and is_own(name):
+                    raise Fault(f"{flag.spellings[-1]} is given twice", EXIT_ARGS,
+                                f"`kvnode {name}` takes only one: remove the other")
+                given.add(flag.name)
                 before = getattr(args, flag.name)
                 setattr(args, flag.name, f"{before},{value}" if flag.repeats and before else value)
         args.has_extra = bool(args.positional) and not self.usage
+        if args.has_extra and is_own(name) and not args.help:
+            from kvnode.cli.guesses import flags_for_argument
+
+            raise Fault(f"`kvnode {name}` takes only flags", EXIT_ARGS, flags_for_argument(name))
         return args
+
+    def _read_flag(
+        self, name: str, word: str, rest: Iterator[str], flags: dict[str, Flag]
+    ) -> tuple[Flag, Any]:
+        """Returns the flag in `word` and its value, which may be the next item of `rest`."""
+        start, equals, attached = word.partition("=")
+        if start not in flags and not word.startswith("--") and f"-{start}" not in flags:
+            start, equals, attached = word[:2], "=", word[2:]       # -wjson
+        if start not in flags:
+            raise self._unknown_flag(name, word, flags)
+        flag = flags[start]
+        if equals:
+            return flag, _parse_value(name, flag, attached)
+        if not flag.metavar:
+            return flag, True
+        text = next(rest, None)
+        # `import -m $UNSET --dry-run` must not write, with "--dry-run" as its message.
+        if text is None or (is_own(name) and text.partition("=")[0] in {*flags, *_HELP, "--"}):
+            raise UsageFault(f"flag needs an argument: {start}",
+                             hint=f"put its value after it: `kvnode {name} {start} {flag.metavar}`")
+        return flag, _parse_value(name, flag, text)
+
+    def _unknown_flag(self, name: str, word: str, flags: Iterable[str]) -> Fault:
+        from kvnode.cli.guesses import other_form, suggest_flag
+
+        typed = word.partition("=")[0]      # the rest may be a password
+        if hint := other_form(name, typed.lstrip("-")):
+            meant = ""
+        else:
+            names = [flag[2:] for flag in (*flags, "--help") if flag.startswith("--")]
+            meant = suggest_flag(typed.lstrip("-"), names)
+            hint = f"the form is `{self._form(name)}`; `kvnode {name} --help` lists the flags"
+        if word.startswith("--"):
+            return UsageFault(f"unknown flag: {typed}{meant}", hint=hint)
+        if word[1].isdigit():
+            hint = "put -- before an argument that starts with a dash"
+        elif not meant or "-- COMMAND" in self.usage:
+            hint += "; put -- before arguments that start with a dash"
+        return UsageFault(f"unknown shorthand flag: '{word[1]}' in {typed}{meant}", hint=hint)
+
+    def _form(self, name: str) -> str:
+        return f"kvnode {name} [FLAGS] {self.usage}".rstrip()
 
     @property
     def summary(self) -> str:
@@ -175,7 +241,7 @@ class Command(NamedTuple):
     def help(self, name: str) -> str:
         """Returns the text that --help prints."""
         about = (self.run.__doc__ or "").rstrip().replace("\n    ", "\n")
-        text = f"Usage: kvnode {name} [FLAGS] {self.usage}".rstrip() + f"\n\n{about}\n"
+        text = f"Usage: {self._form(name)}\n\n{about}\n"
         if self.flags:
             text += f"\nFlags:\n{describe(self.flags)}"
         if self.shared:
@@ -188,41 +254,20 @@ def by_spelling(flags: Iterable[Flag]) -> dict[str, Flag]:
     return {spelling: flag for flag in flags for spelling in flag.spellings}
 
 
-def _read_flag(name: str, word: str, rest: Iterator[str], flags: dict) -> tuple[Flag, Any]:
-    """Returns the flag in `word` and its value, which may be the next item of `rest`."""
-    hint = f"`kvnode {name} --help` lists the flags"
-    start, equals, attached = word.partition("=")
-    if start not in flags and not word.startswith("--") and f"-{start}" not in flags:
-        start, equals, attached = word[:2], "=", word[2:]       # -wjson
-    if start not in flags:
-        raise _unknown_flag(word, flags, hint)
-    flag = flags[start]
-    if not equals and not flag.metavar:
-        return flag, True
-    text = attached if equals else next(rest, None)
-    if text is None:
-        raise Fault(f"flag needs an argument: {start}")
+def _parse_value(name: str, flag: Flag, text: str) -> Any:
     try:
-        return flag, flag.parse(text)
+        return flag.parse(text)
     except ValueError as error:
         names = ", ".join(flag.spellings)
         text = text if len(text) <= _QUOTED_MAX else f"{text[:_QUOTED_MAX]}..."
-        raise Fault(f'invalid argument "{text}" for "{names}" flag: {error}', hint=hint) from None
-
-
-def _unknown_flag(word: str, flags: Iterable[str], hint: str) -> Fault:
-    from kvnode.base.suggestions import suggest
-
-    typed = word.partition("=")[0]      # the rest may be a password
-    names = [flag[2:] for flag in (*flags, "--help") if flag.startswith("--")]
-    meant = suggest(typed.lstrip("-"), names, "--{}")
-    if word.startswith("--"):
-        return Fault(f"unknown flag: {typed}{meant}", hint=hint)
-    if word[1].isdigit():
-        hint = "put -- before an argument that starts with a dash"
-    elif not meant:
-        hint += "; put -- before arguments that start with a dash"
-    return Fault(f"unknown shorthand flag: '{word[1]}' in {typed}{meant}", hint=hint)
+        if flag.metavar:
+            hint = f"`kvnode {name} --help` lists the flags"
+        elif flag.name in ("prefix", "from_key"):
+            hint = f"here {names} is a switch, as in etcdctl: `kvnode {name} {names} {text}`"
+        else:
+            hint = f"{flag.spellings[-1]} is a switch: give it alone, or with =true or =false"
+        raise UsageFault(f'invalid argument "{text}" for "{names}" flag: {error}',
+                         hint=hint) from None
 
 
 def command(usage: str = "", *flags: Flag, shared: Sequence[Flag] = ()) -> Callable[[Run], Command]:

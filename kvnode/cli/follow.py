@@ -41,8 +41,8 @@ def _mode(text: str) -> int:
 
 @client_command(
     "TEMPLATE FILE", *_FEED,
-    switch("watch", "Keep running, and render again after each change"),
-    Flag("check", "Shell command that must accept the new contents, in {file}", "", "CMD"),
+    switch("follow", "Keep running, and render again after each change"),
+    Flag("check", "Shell command that must accept the new contents, in {file}", "", "CHECK"),
     Flag("reload", "Shell command to run after the file has changed", "", "CMD"),
     Flag("timeout", "Kill a check or a reload after this long  [30s]", "30s", "DURATION"),
     Flag("settle", "Wait until the changes have paused this long  [0s]", "0s", "DURATION"),
@@ -51,7 +51,7 @@ def _mode(text: str) -> int:
 def render(args: Args) -> None:
     """Writes a file from a Jinja2 template and the keys under a prefix.
 
-    kvnode render nginx.conf.j2 /etc/nginx/nginx.conf --prefix /web/ --watch \\
+    kvnode render nginx.conf.j2 /etc/nginx/nginx.conf --prefix /web/ --follow \\
         --check 'nginx -t -c {file}' --reload 'nginx -s reload'
 
     A template calls key("db/host"), key("port", 80), keys("servers") and folders("sites"). The file
@@ -74,12 +74,12 @@ def render(args: Args) -> None:
     async def run(client: AsyncClient) -> None:
         async with client:
             feed = Feed(client, prefix, args.cache, args.allow_empty)
-            if not args.watch:
+            if not args.follow:
                 return await file.update(await feed)
             await _wait_open(feed)
             await file.follow(feed, settle)
 
-    if not _run(run(connect_with(AsyncClient, args))) and not args.watch:
+    if not _run(run(connect_with(AsyncClient, args))) and not args.follow:
         raise KeyboardInterrupt
 
 
@@ -147,8 +147,8 @@ def _become(command: list[str], variables: dict[bytes, bytes]) -> NoReturn:
 
 @client_command(
     "NAME ADDRESS",
-    Flag("check", "A URL that must answer with 2xx, or a shell command", None, "URL|CMD"),
-    Flag("interval", "Pause between checks  [2s]", "2s", "DURATION"),
+    Flag("check", "A URL that must answer with 2xx, or a shell command", None, "CHECK"),
+    Flag("every", "Pause between checks  [2s]", "2s", "DURATION"),
     Flag("timeout", "A check that takes longer has failed  [5s]", "5s", "DURATION"),
     number("ttl", "Seconds for which the entry outlives a killed process  [10]", 10, 1),
     Flag("dns", "Also write a record with this name for CoreDNS", "", "NAME"),
@@ -164,7 +164,7 @@ def register(args: Args) -> None:
     """
     name, address = positional(args, 2, "register takes a service's name and its HOST:PORT")
     interval, timeout = (parse_seconds(flag, getattr(args, flag), positive=True)
-                         for flag in ("interval", "timeout"))
+                         for flag in ("every", "timeout"))
 
     async def run(client: AsyncClient) -> None:
         async with client:

@@ -11,7 +11,7 @@ import time
 from typing import Any
 
 from kvnode.base.codes import Kind
-from kvnode.cli.fault import EXIT_ARGS, EXIT_FEATURE, Fault
+from kvnode.cli.fault import EXIT_ARGS, EXIT_FEATURE, Fault, UsageFault
 from kvnode.cli.flags import Args, Flag, number, parse_int64, positional, refuse_both, switch, when
 from kvnode.cli.printing import report, write_line
 from kvnode.cli.session import COMMAND_SECONDS, client_command, connect, output
@@ -23,7 +23,7 @@ _PHYSICAL_SECONDS = 300.0
 _TOO_MANY = "too many arguments, only accept one argument when `--prefix` or `--from-key` is set"
 _PUT_USAGE = "put command needs 1 argument and input from stdin or 2 arguments"
 _STREAMED = frozenset({"key", "range_end", "limit", "revision", "serializable", "keys_only"})
-CONSISTENCY = Flag("consistency", "Linearizable (l) or serializable (s)  [l]", "l", choices=[*"ls"])
+CONSISTENCY = Flag("consistency", "Linearizable (l) or serializable (s)  [l]", "l", "WORD", [*"ls"])
 
 
 # --- get ------------------------------------------------------------------------------------------
@@ -123,8 +123,8 @@ def _range_options(args: Args) -> dict[str, Any]:
 def is_serializable(word: str) -> bool:
     """Parses the value of --consistency."""
     if word not in ("l", "s"):
-        raise Fault(f'unknown consistency flag "{word}"', EXIT_FEATURE,
-                    "use l (linearizable) or s (serializable)")
+        raise UsageFault(f'unknown consistency flag "{word}"', EXIT_FEATURE,
+                         "use l (linearizable) or s (serializable)")
     return word == "s"
 
 

@@ -12,7 +12,8 @@ standard output. Errors go to standard error, with the cause and the next step.
     4 unsupported value of a flag   5 interrupted   6 input or output failed   128 wrong arguments
 
 Commands that write add 7 (outcome unknown), 8 (partly written) and 9 (written, response lost).
-`diff` follows diff(1) instead: 1 means different, so every error is 2.
+Our own commands exit with 128 for every wrong flag or argument. For `diff`, 1 means different as in
+diff(1), so all its other errors are 2.
 """
 
 from __future__ import annotations
@@ -23,17 +24,18 @@ import sys
 from collections.abc import Collection, Sequence
 from contextlib import suppress
 
-from kvnode.base.errors import KvnodeError
+from kvnode.base.errors import ArgumentError, KvnodeError
 from kvnode.cli.fault import (
     EXIT_ARGS,
     EXIT_DIFF_FAILED,
     EXIT_INTERRUPTED,
     EXIT_IO,
     Fault,
+    UsageFault,
     hint_for,
     status_for,
 )
-from kvnode.cli.flags import Command, by_spelling, columns
+from kvnode.cli.flags import Command, by_spelling, columns, is_own
 from kvnode.cli.printing import discard_output, report
 from kvnode.cli.session import GLOBAL
 
@@ -76,7 +78,7 @@ COMMANDS = {
     "session": ("Authentication", "auth", "session", "Ends the sessions of native clients"),
     "serve": ("Node", "node", "serve_command", "Runs a node in the foreground"),
     "dev": ("Node", "node", "dev", "Runs a cluster on loopback in one terminal"),
-    "config": ("Node", "node", "config", "Shows the configuration of a node"),
+    "config": ("Node", "node", "config", "Shows the flags that `serve` would run with"),
     "verify": ("Node", "maintenance", "verify", "Checks a data directory offline"),
     "wal": ("Node", "maintenance", "wal", "Reads and checks the log of a stopped node"),
     "recover": ("Node", "recover", "recover", "Recovers a cluster that has lost its quorum"),
@@ -129,6 +131,10 @@ def run(arguments: Sequence[str]) -> int:
 
             explain_import_error(error)
             raise
+        except (UsageFault, ArgumentError) as error:
+            if name in _HELP or not is_own(name):
+                raise
+            return _fail(str(error), getattr(error, "hint", ""), EXIT_ARGS)
         sys.stdout.flush()
         return status
     except Fault as error:
@@ -149,9 +155,10 @@ def run(arguments: Sequence[str]) -> int:
                            "only keys, values and paths may have other bytes", EXIT_ARGS)
         elif name == "diff":
             sys.excepthook(*sys.exc_info())     # Python would exit with 1
+            return EXIT_DIFF_FAILED
         else:
             raise
-    return EXIT_DIFF_FAILED if name == "diff" else status
+    return EXIT_DIFF_FAILED if name == "diff" and status != EXIT_ARGS else status
 
 
 def _run(name: str, words: list[str]) -> int:
@@ -167,6 +174,8 @@ def _run(name: str, words: list[str]) -> int:
     if "" in found and (at is None or words[at] not in found.keys() - {""}):
         return found[""](name, words)
     if at is None:
+        if words and _HELP.isdisjoint(words) and is_own(name):      # as in `upgrade --finish`
+            raise Fault(f"`kvnode {name}` needs a command: {' or '.join(found)}", EXIT_ARGS)
         about = columns({word: command.summary for word, command in found.items()})
         sys.stdout.write(f"{COMMANDS[name][3]}\n\nUsage: kvnode {name} COMMAND\n\n{about}")
         return 0
@@ -215,7 +224,8 @@ def _pick(word: str, names: Collection[str], where: str) -> str:
 
     found = found or [name for name in _OTHER_WORDS.get(word, "").split() if name in names]
     meant = f"; did you mean {' or '.join(found)}?" if found and word else suggest(word, names)
-    raise Fault(f'unknown command "{word}" for "{where}"{meant}', hint=f"see `{where} --help`")
+    raise UsageFault(f'unknown command "{word}" for "{where}"{meant}',
+                     hint=f"see `{where} --help`")
 
 
 def _overview() -> str:

@@ -9,10 +9,10 @@ from pathlib import Path
 from kvnode.base.errors import CorruptionError, KvnodeError
 from kvnode.cli.cluster_view import human_bytes
 from kvnode.cli.endpoint import CLUSTER, all_endpoints
-from kvnode.cli.fault import EXIT_ARGS, EXIT_ERROR, EXIT_FEATURE, Fault, hint_for
+from kvnode.cli.fault import EXIT_ARGS, EXIT_ERROR, Fault, hint_for
 from kvnode.cli.flags import Args, Flag, command, positional
 from kvnode.cli.printing import duration, report, write_line
-from kvnode.cli.session import client_command, connect, output
+from kvnode.cli.session import SIMPLE_OR_JSON, client_command, connect, output
 
 _DEFRAG_SECONDS = 600.0
 _FINDINGS_SHOWN = 20
@@ -119,7 +119,7 @@ def _flushed(folder: Path) -> int:
         return 0
 
 
-@command("DIR", Flag("write-out w", "simple or json", "simple", choices=("simple", "json")))
+@command("DIR", SIMPLE_OR_JSON)
 def wal_dump(args: Args) -> None:
     """Prints one line per record. Exits with 1 if any record is damaged.
 
@@ -128,8 +128,6 @@ def wal_dump(args: Args) -> None:
     from kvnode.storage.log import tools
     from kvnode.storage.real_disk import RealDisk
 
-    if args.write_out not in ("simple", "json"):
-        raise Fault("unsupported output format", EXIT_FEATURE, "use -w simple or -w json")
     folder = str(_wal_folder(_existing(args)))
     if damaged := tools.dump(RealDisk(), folder, sys.stdout, args.write_out == "json"):
         raise Fault(f"{damaged} damaged places", hint="restore the files from a copy or a backup")

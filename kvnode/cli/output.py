@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Iterator
 from typing import Any
 
-from kvnode.cli.fault import EXIT_FEATURE, Fault
+from kvnode.cli.fault import EXIT_FEATURE, UsageFault
 from kvnode.cli.printing import write_line
 
 FORMATS = ("fields", "json", "protobuf", "simple", "table")
@@ -23,9 +23,10 @@ class Output:
 
     def __init__(self, name: str, as_hex: bool, *unsupported: str) -> None:
         if name not in FORMATS:
-            raise Fault("unsupported output format", EXIT_FEATURE, f"use -w {' or '.join(FORMATS)}")
+            raise UsageFault("unsupported output format", EXIT_FEATURE,
+                             f"use -w {' or '.join(FORMATS)}")
         if name in unsupported:
-            raise Fault(f"{name} not supported as output format", EXIT_FEATURE)
+            raise UsageFault(f"{name} not supported as output format", EXIT_FEATURE)
         self.name = name
         self.hex = as_hex
         self.value_only = False

@@ -33,6 +33,7 @@ from kvnode.cli.fault import (
     Fault,
 )
 from kvnode.cli.flags import Args, Flag, choice, command, number, positional, switch, when
+from kvnode.cli.guesses import REVERT_OR_ROLLBACK
 from kvnode.cli.printing import report, write_line
 from kvnode.cli.session import GLOBAL, client_command, connect, output
 
@@ -60,13 +61,16 @@ def _parse_message(text: str) -> str:
     return text
 
 
-def _parse_documents(text: str) -> str | list[int]:
-    if not re.fullmatch(r"all|[0-9]+(,[0-9]+)*", text):
-        raise ValueError("must be all, or numbers such as 1,3")
-    return text if text == "all" else [*map(int, text.split(","))]
+def _parse_documents(text: str | None) -> str | list[int] | None:
+    if text is None or text == "all":
+        return text
+    if not re.fullmatch(r"[0-9]{1,9}(,[0-9]{1,9})*", text):
+        raise Fault("--documents must be all, or numbers such as 1,3", EXIT_ARGS)
+    return [*map(int, text.split(","))]
 
 
-_PREFIX = Flag("prefix", "The folder of keys to work on, such as /shop/", parse=os.fsencode)
+_PREFIX = Flag("prefix", "The folder of keys to work on, such as /shop/", "", "PREFIX",
+               parse=os.fsencode)
 _PROGRESS_FLAGS = (
     switch("progress", "Show a progress bar  [on a terminal]", None),
     switch("no-progress", "Do not show a progress bar"),
@@ -87,7 +91,7 @@ _FILE_FLAGS = (
     switch("no-file-names", "Leave the names of files and folders out of the keys"),
     Flag("empty-map", "The value of an empty map  [{}]", None),
     Flag("documents", "The documents to read from a file that has several: all, or numbers such "
-         "as 1,3", None, "LIST", parse=_parse_documents),
+         "as 1,3", None, "LIST", repeats=True),
     Flag("ignore", "Files to leave out, as in .gitignore; comma-separated or repeated", None,
          "PATTERNS", repeats=True),
     switch("strip-newline", "With --format files, drop the newline at the end of each file"),
@@ -103,19 +107,20 @@ _SOURCE_FLAGS = (
     switch("skip-existing", "Keep the value of each key that exists"),
     *_FILE_FLAGS,
     choice("on-error", "What to do with an invalid record: fail or skip  [fail]", ("fail", "skip")),
-    Flag("from", "Read from the store at these endpoints instead of from files", None, "URLS"),
-    Flag("from-prefix", "Where the keys are in that store  [--prefix]", None, parse=os.fsencode),
-    when("from-at", "The revision or time to read in that store  [now]"),
-    Flag("from-user", "User for that store", "", "NAME[:PASSWORD]"),
-    Flag("from-cacert", "CA certificates for verifying that store", "", "FILE"),
-    Flag("from-cert", "Client certificate for that store", "", "FILE"),
-    Flag("from-key", "Private key for --from-cert", "", "FILE"),
+    Flag("source-endpoints", "Read from this store instead of files", None, "URLS", repeats=True),
+    Flag("source-prefix", "Where the keys are in that store  [--prefix]", None, "PREFIX",
+         parse=os.fsencode),
+    when("source-at", "The revision or time to read in that store  [now]"),
+    Flag("source-user", "User for that store", "", "NAME[:PASSWORD]"),
+    Flag("source-cacert", "CA certificates for verifying that store", "", "FILE"),
+    Flag("source-cert", "Client certificate for that store", "", "FILE"),
+    Flag("source-key", "Private key for --source-cert", "", "FILE"),
 )
 _SHOW_VALUES = switch("show-values", "Show old and new values in a diff; they may be secret")
 _SAFEGUARD_FLAGS = (
     Flag("max-deletes", "The most keys to delete: a number, or a share such as 25%  [for a prune: "
          "a fifth, or up to 10 if half of the keys stay]", None, "LIMIT", parse=_parse_max_deletes),
-    switch("allow-empty-source", "Let a source without any key prune the whole prefix"),
+    switch("allow-empty", "Let a source without any key prune the whole prefix"),
     switch("no-atomic", "Write in several revisions, which allows changes of any size"),
 )
 _WRITE_FLAGS = (
@@ -142,7 +147,7 @@ def validate(args: Args) -> None:
     """
     from kvnode import pipeline
 
-    with _source_faults():
+    with _source_faults(args):
         found = pipeline.validate(_files(args), prefix=args.prefix, schema=args.schema,
                                   override=args.override, max_record_bytes=args.max_record_bytes)
     for warning in found.warnings:
@@ -152,13 +157,13 @@ def validate(args: Args) -> None:
 
 @client_command(
     "[PATH|-]...", *_TARGET_FLAGS, *_SOURCE_FLAGS, *_SAFEGUARD_FLAGS, _SHOW_VALUES,
-    when("rev at", f"Compare with the prefix as it was at {_A_WHEN}"), *ARCHIVE_FLAGS,
+    when("at", f"Compare with the prefix as it was at {_A_WHEN}"), *ARCHIVE_FLAGS,
 )
 def diff(args: Args) -> int:
     """Lists the keys that `kvnode import` would add (+), change (~) and delete (-).
 
     kvnode diff config/ --prefix /shop/ --prune
-    kvnode diff --from http://staging:2379 --prefix /shop/ --show-values
+    kvnode diff --source-endpoints http://staging:2379 --prefix /shop/ --show-values
     kvnode diff --prefix /shop/ --at 2h
 
     With --at and without a source, it lists what has changed in the store since then. With
@@ -166,20 +171,20 @@ def diff(args: Args) -> int:
     It needs only read permission. Pass the revision that it prints to `import --if-revision`.
 
     Exit status: 0 no difference; 1 different; 2 an error, records were skipped, or `import` with
-    these flags would refuse.
+    these flags would refuse; 128 wrong flags or arguments.
     """
     from kvnode.pipeline import PipelineError, plan_since
 
     with _session(args) as (client, display):
         archive = open_source(args, display.progress)
-        is_past = archive or args.rev
-        from_flags = getattr(args, "from"), args.from_prefix, args.from_at or None
-        if is_past and not args.positional and from_flags == (None, None, None):
-            plan = plan_since(client, prefix=args.prefix, since=args.rev, exclude=_patterns(args),
+        is_past = archive or args.at
+        source_flags = args.source_endpoints, args.source_prefix, args.source_at or None
+        if is_past and not args.positional and source_flags == (None, None, None):
+            plan = plan_since(client, prefix=args.prefix, since=args.at, exclude=_patterns(args),
                               archive=archive, progress=display.progress)
             display.remarks(plan)
         else:
-            plan = _plan_import(args, archive or client, display, args.rev)
+            plan = _plan_import(args, archive or client, display, args.at)
         display.diff(plan, args.show_values)
     if plan.skipped:
         raise Fault("the diff is incomplete, because invalid records were skipped")
@@ -206,7 +211,7 @@ def import_command(args: Args) -> int:
     failure, run the same command again.
 
     Exit status: 0 done; 1 not done; 3 invalid or skipped records; 5 interrupted; 6 a file can't
-    be read; 7 unknown whether it was written; 8 partly written.
+    be read; 7 unknown whether it was written; 8 partly written; 128 wrong flags or arguments.
     """
     with _session(args) as (client, display):
         plan = _plan_import(args, client, display)
@@ -238,28 +243,30 @@ def revert(args: Args) -> None:
 
 
 @client_command(
-    "", when("to", f"Return to {_A_WHEN}"), *_TARGET_FLAGS, *_WRITE_FLAGS, *ARCHIVE_FLAGS
+    "", when("at", f"Return to {_A_WHEN}"), *_TARGET_FLAGS, *_WRITE_FLAGS, *ARCHIVE_FLAGS
 )
 def rollback(args: Args) -> None:
     """Returns a prefix to an earlier revision or time, by writing a new revision.
 
-    kvnode rollback --prefix /shop/ --to 41 --dry-run
-    kvnode rollback --prefix /shop/ --to 2027-01-05T12:00Z -m "The pool was too large"
-    kvnode rollback --prefix /shop/ --to 3d --archive s3://backups/prod
+    kvnode rollback --prefix /shop/ --at 41 --dry-run
+    kvnode rollback --prefix /shop/ --at 2027-01-05T12:00Z -m "The pool was too large"
+    kvnode rollback --prefix /shop/ --at 3d --archive s3://backups/prod
 
     Keys that were created since are deleted, unless they are leased or excluded. The exit
     statuses are those of `kvnode import`.
     """
     from kvnode import pipeline
 
-    positional(args, 0, "rollback takes no arguments", "use --prefix and --to")
     with _session(args) as (client, display):
         plan = pipeline.plan_rollback(
-            client, prefix=args.prefix, to=args.to, exclude=_patterns(args),
+            client, prefix=args.prefix, to=args.at, exclude=_patterns(args),
             archive=open_source(args, display.progress), progress=display.progress)
         display.remarks(plan)
-        if not isinstance(args.to, int):
-            report(f"Note: {format_iso(args.to)} means revision {plan.source_revision}")
+        if plan.is_empty and not args.allow_empty:
+            raise Fault("nothing was rolled back", hint="for one key, `kvnode history KEY` lists "
+                        "its revisions, and `kvnode revert REVISION` undoes one")
+        if not isinstance(args.at, int):
+            report(f"Note: {format_iso(args.at)} means revision {plan.source_revision}")
         _apply(args, plan, display)
 
 
@@ -267,7 +274,7 @@ def rollback(args: Args) -> None:
     "[KEY]", *_TARGET_FLAGS, number("limit", "List only the newest revisions", 0, 0),
     Flag("author", "List only the revisions of this user, certificate or address", None, "NAME"),
     when("since", f"Begin with {_A_WHEN}", begins=True),
-    when("until at", "End with this revision or time"),
+    when("until", "End with this revision or time"),
     *ARCHIVE_FLAGS,
 )
 def history(args: Args) -> None:
@@ -299,7 +306,7 @@ def history(args: Args) -> None:
                     hint="`kvnode backup list` shows the periods without one")
 
 
-@client_command("[KEY]", *_TARGET_FLAGS, when("rev at", f"Read at {_A_WHEN}"))
+@client_command("[KEY]", *_TARGET_FLAGS, when("at", f"Read at {_A_WHEN}"))
 def blame(args: Args) -> None:
     """Lists each key with the revision, time, author and message of its last change.
 
@@ -315,7 +322,7 @@ def blame(args: Args) -> None:
     with _session(args) as (client, display):
         display.blame(pipeline.blame(
             client, prefix=args.prefix, key=os.fsencode(key), exclude=_patterns(args),
-            revision=args.rev, progress=display.progress
+            revision=args.at, progress=display.progress
         ), f"no key matches{_scope_hint(key, args.prefix)}")
 
 
@@ -326,7 +333,7 @@ def blame(args: Args) -> None:
     Flag("allow", "For env, protected variables that keys may set", "", "NAMES", repeats=True),
     Flag("output o", "File to write, or a new folder for --format files  [-]", "-", "PATH"),
     _LISTS,
-    when("rev at", f"Export the keys as they were at {_A_WHEN}"),
+    when("at", f"Export the keys as they were at {_A_WHEN}"),
     *ARCHIVE_FLAGS,
 )
 def export(args: Args) -> None:
@@ -339,17 +346,16 @@ def export(args: Args) -> None:
     """
     from kvnode import pipeline
 
-    positional(args, 0, "export takes no arguments", "use --prefix and --output")
     args.no_progress |= args.output == "-" and sys.stdout.isatty()  # a bar would mix with the data
     with _reading(args) as (store, display):
         display.exported(pipeline.export(
             store, sys.stdout.buffer if args.output == "-" else args.output, prefix=args.prefix,
-            format=args.format, revision=args.rev, exclude=_patterns(args),
+            format=args.format, revision=args.at, exclude=_patterns(args),
             lists=args.lists or "json", allow=args.allow.split(","), progress=display.progress))
 
 
 @client_command(
-    "[PREFIX]",
+    "", _PREFIX,
     Flag("snapshot", "Read this snapshot instead of a running store", None, "FILE"),
     number("depth", "List folders down to so many levels below the prefix  [2]", 2, 0),
     number("limit", "List only so many of the largest folders (0 = all)  [20]", 20, 0),
@@ -360,7 +366,7 @@ def du(args: Args) -> None:
     """Shows what fills the store: the largest folders and keys, and the most often written keys.
 
     kvnode du
-    kvnode du /registry/ --depth 1 -w json
+    kvnode du --prefix /registry/ --depth 1 -w json
     kvnode du --snapshot backup.db
 
     Sizes are those of keys and values. History is what a compaction would free. It reads all
@@ -368,8 +374,7 @@ def du(args: Args) -> None:
     """
     from kvnode import pipeline
 
-    words = positional(args, 0, "du takes at most one prefix", optional=1)
-    options = {"prefix": os.fsencode(words[0]) if words else b"", "depth": args.depth,
+    options = {"prefix": args.prefix, "depth": args.depth,
                "limit": args.limit or None, "top": args.top}
     with _display(args) as display, _without_collections():
         if args.snapshot is not None:
@@ -378,8 +383,6 @@ def du(args: Args) -> None:
             with connect(args, timeout=_CALL_SECONDS) as client, _prefix_hint():
                 found = pipeline.usage(client, progress=display.progress, **options)
         display.usage(found)
-    if not found.largest and words and args.snapshot is None and os.path.isfile(words[0]):
-        report(f"Note: {words[0]} was taken as a prefix; to read that file, use --snapshot")
 
 
 def _snapshot_usage(path: str, display: Display, options: dict[str, Any]) -> Usage:
@@ -414,7 +417,7 @@ def _prefix_hint() -> Iterator[None]:
         if error.code != Code.PERMISSION_DENIED:
             raise
         raise Fault(str(error), hint="name a folder that you may read completely, as in "
-                    "`kvnode du /shop/`; `kvnode role get ROLE` lists them") from None
+                    "`kvnode du --prefix /shop/`; `kvnode role get ROLE` lists them") from None
 
 
 @contextmanager
@@ -460,7 +463,7 @@ def _parse_revisions(text: str) -> range:
     if match and (revisions := range(int(match[1]), int(match[2] or match[1]) + 1)):
         return revisions
     raise Fault(f'expected a revision such as 42, or a range such as 42-57, but got "{text}"',
-                EXIT_ARGS, "`kvnode history` lists the revisions")
+                EXIT_ARGS, REVERT_OR_ROLLBACK)
 
 
 def _plan_import(
@@ -470,15 +473,16 @@ def _plan_import(
 
     source: pipeline.Files | pipeline.Store
     with ExitStack() as stack:
-        if getattr(args, "from") is not None:
-            positional(args, 0, "give either files or --from, not both")
+        if args.source_endpoints is not None:
+            positional(args, 0, "give either files or --source-endpoints, not both")
             source = pipeline.Store(
-                stack.enter_context(_connect_source(args)), args.from_prefix, args.from_at)
-        elif args.from_prefix is not None or args.from_at:
-            raise Fault(f"--from-{'at' if args.from_at else 'prefix'} needs --from", EXIT_ARGS)
+                stack.enter_context(_connect_source(args)), args.source_prefix, args.source_at)
+        elif args.source_prefix is not None or args.source_at:
+            given = "--source-at" if args.source_at else "--source-prefix"
+            raise Fault(f"{given} needs --source-endpoints", EXIT_ARGS)
         else:
             source = _files(args)
-        with _source_faults():
+        with _source_faults(args):
             plan = pipeline.plan(
                 client, source, prefix=args.prefix, prune=args.prune, exclude=_patterns(args),
                 skip_existing=args.skip_existing, override=args.override, schema=args.schema,
@@ -497,19 +501,22 @@ def _files(args: Args) -> Files:
         *args.positional or ["-"], format=args.format, strip_newline=args.strip_newline,
         allow_encrypted=args.allow_encrypted, allow_links=args.allow_links, lists=args.lists,
         json_depth=args.json_depth, file_names=False if args.no_file_names else None,
-        empty_map=args.empty_map, documents=args.documents,
+        empty_map=args.empty_map, documents=_parse_documents(args.documents),
         ignore=args.ignore.split(",") if args.ignore else ())
 
 
 @contextmanager
-def _source_faults() -> Iterator[None]:
+def _source_faults(args: Args) -> Iterator[None]:
     from kvnode.pipeline import SourceError
 
     try:
         yield
     except SourceError as error:
         unreadable = any(problem.unreadable for problem in error.problems)
-        raise Fault(str(error), EXIT_IO if unreadable else EXIT_INPUT) from None
+        hint = ""
+        if not all(path == "-" or os.path.exists(path) for path in args.positional):
+            hint = "the arguments are files; name a folder of keys with --prefix PREFIX"
+        raise Fault(str(error), EXIT_IO if unreadable else EXIT_INPUT, hint) from None
 
 
 def _has_piped_input() -> bool:
@@ -520,16 +527,16 @@ def _has_piped_input() -> bool:
 
 
 def _connect_source(args: Args) -> Client:
-    """Connects to --from. It gets none of the target's credentials, not even from a variable."""
-    flags = {flag.name: getattr(args, f"from_{flag.name}", "") for flag in GLOBAL}
-    flags.update(endpoints=getattr(args, "from"), command_timeout=args.command_timeout,
+    """The source gets none of the target's credentials, not even from a variable."""
+    flags = {flag.name: getattr(args, f"source_{flag.name}", "") for flag in GLOBAL}
+    flags.update(endpoints=args.source_endpoints, command_timeout=args.command_timeout,
                  insecure_transport=True)
     return connect(Args(**flags), timeout=_CALL_SECONDS)
 
 
 def _safeguards(args: Args) -> dict[str, Any]:
     return {"atomic": not args.no_atomic, "max_deletes": args.max_deletes,
-            "allow_empty_source": args.allow_empty_source}
+            "allow_empty_source": args.allow_empty}
 
 
 def _apply(args: Args, plan: Plan, display: Display) -> None:

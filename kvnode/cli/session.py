@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Any, TypeVar
 
 from kvnode.base.errors import CallerError, RequestError, UnavailableError
 from kvnode.cli.fault import EXIT_ARGS, Fault, hint_for
-from kvnode.cli.flags import Args, Flag, command, switch
+from kvnode.cli.flags import Args, Flag, choice, command, switch
 from kvnode.cli.output import FORMATS, Output, Simple
 from kvnode.cli.printing import report
 
@@ -51,6 +51,9 @@ GLOBAL = (
         "max-recv-bytes")),
     switch("debug", "Ignored; accepted for compatibility with etcdctl", None),
 )
+
+SIMPLE_OR_JSON = choice("write-out w", "simple or json  [simple]", ("simple", "json"))
+"""-w for the commands that connect to no cluster."""
 
 client_command = partial(command, shared=GLOBAL)
 """Turns a function into a command that connects to a cluster."""

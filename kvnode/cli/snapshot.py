@@ -12,12 +12,12 @@ from pathlib import Path
 from shlex import quote
 from typing import TYPE_CHECKING
 
-from kvnode.base.errors import KvnodeError
+from kvnode.base.errors import ConfigError, KvnodeError
 from kvnode.base.limits import REVISION_BUMP
 from kvnode.cli import formats
 from kvnode.cli.cluster_view import human_bytes, row_lines
-from kvnode.cli.fault import EXIT_ARGS, EXIT_INTERRUPTED, Fault, hint_for
-from kvnode.cli.flags import Args, Flag, command, number, positional, switch
+from kvnode.cli.fault import EXIT_ARGS, EXIT_INTERRUPTED, Fault, UsageFault, hint_for
+from kvnode.cli.flags import Args, Flag, command, number, positional, switch, when
 from kvnode.cli.printing import write_line
 from kvnode.cli.session import client_command, connect, endpoints, output
 
@@ -42,7 +42,6 @@ _RECORD = Flag("founding-configmap", "Name the new cluster in this Kubernetes Co
 RESTORE_FLAGS = (
     *MEMBER_FLAGS,
     _RECORD,
-    number("revision", "Restore the state as of this revision  [the newest]", 0, least=0),
     number("bump-revision", "Raise the revision by this much and compact up to it, so that "
            f"watchers notice the restore (0 = do neither)  [{REVISION_BUMP}]",
            REVISION_BUMP, least=0),
@@ -104,6 +103,7 @@ def status(args: Args) -> None:
 @command(
     "FILE",
     *RESTORE_FLAGS,
+    when("at", "Restore the state at this revision  [the newest]"),
     switch("skip-hash-check", "Accept a copy of member/snap/db, which has no checksum"),
     switch("mark-compacted", "Implied by --bump-revision; accepted as in etcdutl", None),
 )
@@ -117,11 +117,13 @@ def restore(args: Args) -> None:
     from kvnode.etcd_files.source import Source
 
     (path,) = positional(args, 1, "snapshot restore requires exactly one argument")
+    if not isinstance(args.at, int) or args.at < 0:
+        raise Fault("for a snapshot, --at must be a revision", EXIT_ARGS,
+                    "`kvnode backup restore --at TIME` restores a time from an archive")
     if args.mark_compacted is False and args.bump_revision:
         raise Fault("--bump-revision requires --mark-compacted", EXIT_ARGS,
                     "--bump-revision 0 leaves the revisions as they are")
-    restore_member(args, path, lambda _: Source(path), args.revision,
-                   check=not args.skip_hash_check)
+    restore_member(args, path, lambda _: Source(path), args.at, check=not args.skip_hash_check)
 
 
 def restore_member(
@@ -132,9 +134,9 @@ def restore_member(
 
     `fetch(data directory)` opens the snapshot `what`. See also server/restoring.
     """
-    from kvnode.server.restoring import new_identity, restore
+    from kvnode.server.restoring import restore
 
-    data_dir, identity = new_identity(member_flags(args))
+    data_dir, identity = _new_identity(args)
     with closing(fetch(data_dir)) as source:
         identity = restore(source, data_dir, identity, args.bump_revision, upto=revision,
                            check=check, wal_dir=args.wal_dir, changes=changes)
@@ -155,9 +157,14 @@ def _finish(args: Args, done: str, data_dir: str, identity: Identity) -> None:
                f"`kvnode serve --name {quote(identity.name)} --data-dir {quote(data_dir)}`")
 
 
-def member_flags(args: Args) -> dict[str, str]:
-    """Returns the values of MEMBER_FLAGS by name."""
-    return {flag.name: getattr(args, flag.name) for flag in MEMBER_FLAGS}
+def _new_identity(args: Args) -> tuple[str, Identity]:
+    """Returns the data directory and the identity that MEMBER_FLAGS describe."""
+    from kvnode.server.restoring import new_identity
+
+    try:
+        return new_identity({flag.name: getattr(args, flag.name) for flag in MEMBER_FLAGS})
+    except ConfigError as error:
+        raise UsageFault(str(error)) from None
 
 
 snapshot = {"save": save, "status": status, "restore": restore}
@@ -165,10 +172,10 @@ snapshot = {"save": save, "status": status, "restore": restore}
 
 @command(
     "",
-    Flag("from", "Data directory of a stopped etcd. For a cluster, give those of a majority, "
-         "separated by commas or by repeating the flag", metavar="DIR,...", repeats=True),
-    Flag("from-wal-dir", "Directory of etcd's log for each --from, if etcd ran with --wal-dir",
-         metavar="DIR,...", repeats=True),
+    Flag("source-data-dir", "Data directory of a stopped etcd. For a cluster, give those of a "
+         "majority, separated by commas or by repeating the flag", metavar="DIR", repeats=True),
+    Flag("source-wal-dir", "The log's directory for each of them, if etcd ran with --wal-dir",
+         metavar="DIR", repeats=True),
     *MEMBER_FLAGS,
     _RECORD,
 )
@@ -176,19 +183,18 @@ def migrate(args: Args) -> None:
     """Converts the data of a stopped etcd: keys and their history, leases, users and alarms.
 
     The old directory is not modified. Revisions are preserved, so watchers can resume. Members keep
-    their IDs: run it once for each --name, with the same --from. With --initial-cluster, the
-    members form a new cluster instead.
+    their IDs: run it once for each --name, with the same --source-data-dir. With
+    --initial-cluster, the members form a new cluster instead.
     """
     from kvnode.etcd_files.member import best_of
     from kvnode.server import restoring
 
-    positional(args, 0, "migrate accepts only flags")
-    sources = [path for path in getattr(args, "from").split(",") if path]
+    sources = [path for path in args.source_data_dir.split(",") if path]
     if not sources:
-        raise Fault("--from is missing", EXIT_ARGS, "give the data directory of a stopped etcd")
-    with best_of(sources, [path for path in args.from_wal_dir.split(",") if path]) as best:
+        raise Fault("--source-data-dir is missing", EXIT_ARGS, "give that of a stopped etcd")
+    with best_of(sources, [path for path in args.source_wal_dir.split(",") if path]) as best:
         if args.initial_cluster:
-            data_dir, identity = restoring.new_identity(member_flags(args))
+            data_dir, identity = _new_identity(args)
         else:
             identity = restoring.same_identity(best, args.name)
             if not args.data_dir and ("/" in identity.name or not identity.name.isprintable()):

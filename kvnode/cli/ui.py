@@ -10,7 +10,7 @@ from functools import partial
 from kvnode.base.errors import UnavailableError
 from kvnode.cli import session
 from kvnode.cli.fault import hint_for
-from kvnode.cli.flags import Args, number, positional, switch
+from kvnode.cli.flags import Args, number, switch
 from kvnode.cli.printing import report, write_line
 
 _CALL_SECONDS = 10.0
@@ -33,7 +33,6 @@ def ui(args: Args) -> None:
     """
     from kvnode.console import access, open_browser, server
 
-    positional(args, 0, "ui takes no arguments")
     credentials = session.credentials(args)
     connect = partial(session.connect, args, timeout=_CALL_SECONDS)
     signal.signal(signal.SIGTERM, signal.default_int_handler)

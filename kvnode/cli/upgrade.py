@@ -8,7 +8,7 @@ from kvnode.base.codes import Code, Kind
 from kvnode.base.errors import RequestError, UncertainError
 from kvnode.cli.cluster_view import row_lines
 from kvnode.cli.fault import EXIT_FEATURE, EXIT_UNKNOWN, Fault
-from kvnode.cli.flags import Args, positional
+from kvnode.cli.flags import Args
 from kvnode.cli.kv import CONSISTENCY, is_serializable
 from kvnode.cli.session import client_command, connect, output
 from kvnode.client import results
@@ -26,7 +26,6 @@ def status(args: Args) -> None:
     With -w simple: id, name, version, its newest format, the format in force
     A member that is down is listed with the version that it last ran.
     """
-    positional(args, 0, "upgrade status accepts no arguments")
     out = output(args, "fields")
     body = message(not is_serializable(args.consistency))
     with connect(args) as client:
@@ -42,7 +41,6 @@ def finish(args: Args) -> None:
 
     It is refused unless every member is up and runs the new version. Repeating it is harmless.
     """
-    positional(args, 0, "upgrade finish accepts no arguments")
     out = output(args, "table", "fields")
     with connect(args, timeout=FINISH_SECONDS) as client:
         try:

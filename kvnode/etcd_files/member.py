@@ -22,7 +22,7 @@ from collections.abc import Iterator, Sequence
 from itertools import zip_longest
 from pathlib import Path
 
-from kvnode.base.errors import CallerError, CorruptionError
+from kvnode.base.errors import ArgumentError, CallerError, CorruptionError
 from kvnode.base.limits import MEMBERS_MAX
 from kvnode.etcd_files import membership
 from kvnode.etcd_files.buckets import read_heads
@@ -43,7 +43,7 @@ class EtcdMember:
         if not (snap / "db").exists() or not wal.is_dir():
             raise CallerError(
                 f"{path} is not an etcd data directory: member/snap/db or member/wal is missing "
-                "(if the log is elsewhere, use --from-wal-dir)"
+                "(if the log is elsewhere, use --source-wal-dir)"
             )
         self.source = Source(snap / "db")
         try:
@@ -106,7 +106,7 @@ def best_of(paths: Sequence[str], wal_dirs: Sequence[str] = ()) -> Iterator[Etcd
     are a majority of one cluster's voters.
     """
     if wal_dirs and len(wal_dirs) != len(paths):
-        raise CallerError("give one --from-wal-dir for each --from, in the same order")
+        raise ArgumentError("give a --source-wal-dir for each --source-data-dir, in the same order")
     with contextlib.ExitStack() as stack:
         found = [stack.enter_context(contextlib.closing(EtcdMember(path, wal_dir)))
                  for path, wal_dir in zip_longest(paths, wal_dirs, fillvalue="")]
@@ -119,6 +119,6 @@ def best_of(paths: Sequence[str], wal_dirs: Sequence[str] = ()) -> Iterator[Etcd
             raise CallerError(
                 f"only {len(here & voters)} of {len(voters)} voting members were given, so "
                 f"acknowledged writes may be missing. Give {len(voters) // 2 + 1} directories, "
-                "each with --from (copy them from the other machines)"
+                "each with --source-data-dir (copy them from the other machines)"
             )
         yield best

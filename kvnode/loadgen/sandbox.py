@@ -132,7 +132,7 @@ class Sandbox:
                 f"now uses {used / MIB:,.1f} MiB{part}.")
         kvnode = f"kvnode --endpoints {','.join(self.target.urls)}"
         if self._keep:
-            return (f"{text} The next run with --keep uses the same keys. To free the space, run "
+            return (f"{text} The next run with --keep-keys uses them again. To free the space, run "
                     f"`{kvnode} del --prefix {self.prefix}`, and then compact the store.")
         if self._compact:
             return f"{text} The history was compacted. `{kvnode} defrag` shrinks the file."

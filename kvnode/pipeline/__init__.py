@@ -27,7 +27,7 @@ for _package in ("msgspec", "yaml", "dotenv", "javaproperties"):
 # ruff: noqa: E402
 from kvnode.pipeline.changes import Change, PartialWriteError, Result, Summary, UnknownOutcomeError
 from kvnode.pipeline.disk_usage import Size, Usage, usage
-from kvnode.pipeline.errors import ConflictError, PipelineError, Problem, SourceError
+from kvnode.pipeline.errors import ConflictError, OptionError, PipelineError, Problem, SourceError
 from kvnode.pipeline.exports import Exported, export
 from kvnode.pipeline.files import Files
 from kvnode.pipeline.plans import Plan, plan, plan_revert, plan_rollback, plan_since
@@ -35,8 +35,8 @@ from kvnode.pipeline.revisions import History, Revision, blame, compare_revision
 from kvnode.pipeline.sources import Store, Validated, validate
 
 __all__ = [
-    "Change", "ConflictError", "Exported", "Files", "History", "PartialWriteError", "PipelineError",
-    "Plan", "Problem", "Result", "Revision", "Size", "SourceError", "Store", "Summary",
-    "UnknownOutcomeError", "Usage", "Validated", "blame", "compare_revisions", "export", "history",
-    "plan", "plan_revert", "plan_rollback", "plan_since", "usage", "validate",
+    "Change", "ConflictError", "Exported", "Files", "History", "OptionError", "PartialWriteError",
+    "PipelineError", "Plan", "Problem", "Result", "Revision", "Size", "SourceError", "Store",
+    "Summary", "UnknownOutcomeError", "Usage", "Validated", "blame", "compare_revisions", "export",
+    "history", "plan", "plan_revert", "plan_rollback", "plan_since", "usage", "validate",
 ]

@@ -16,7 +16,7 @@ from pathlib import Path
 import msgspec
 
 from kvnode.base.limits import PIPELINE_RUN_BYTES
-from kvnode.pipeline.errors import PipelineError, Problem, SourceError, place
+from kvnode.pipeline.errors import OptionError, Problem, SourceError, place
 from kvnode.pipeline.formats.tree import DocumentError, Entry, Layers, Map
 from kvnode.pipeline.keys import key_below, printable
 from kvnode.pipeline.progress import Progress, no_progress
@@ -57,8 +57,8 @@ class Contents:
     def check_outside(self, path: str | os.PathLike[str], flag: str) -> None:
         """Raises PipelineError if the next run would read the output file `path` as its source."""
         if any(map(Path(path).resolve().is_relative_to, self.paths)):
-            raise PipelineError(f"the next run could read {path} as a part of the source; "
-                                f"give {flag} a path outside the source")
+            raise OptionError(f"the next run could read {path} as a part of the source; "
+                              f"give {flag} a path outside the source")
 
 
 class Collector:

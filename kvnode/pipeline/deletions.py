@@ -38,7 +38,7 @@ def check_prune(
     is_empty = not source.records.item_count
     if deleted and is_empty and not allow_empty:
         raise PipelineError(f"the source is empty, so all {deleted:,} keys would be deleted; "
-                            "if that is intended, add --allow-empty-source")
+                            "if that is intended, add --allow-empty")
     if max_deletes is not None or is_empty:
         return
     if deleted and source.piped:

@@ -6,7 +6,7 @@ import re
 from dataclasses import dataclass, field
 from datetime import datetime
 
-from kvnode.base.errors import CallerError
+from kvnode.base.errors import ArgumentError, CallerError
 from kvnode.base.times import When
 from kvnode.client.arguments import when
 
@@ -15,6 +15,10 @@ _NAME_CHARACTERS_MAX = 250
 
 class PipelineError(CallerError):
     """A pipeline refused to continue, and wrote nothing. The message says why, and what to do."""
+
+
+class OptionError(PipelineError, ArgumentError):
+    """An option has a wrong value, is missing, or contradicts another."""
 
 
 class ConflictError(PipelineError):
@@ -71,7 +75,7 @@ def check_when(name: str, value: When) -> int | datetime:
     except TypeError as error:
         raise TypeError(f"{name} {error}") from None
     except ValueError as error:
-        raise PipelineError(f"{name} {error}") from None
+        raise OptionError(f"{name} {error}") from None
 
 
 def place(source: str, line: int, column: int = 0) -> str:

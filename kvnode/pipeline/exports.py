@@ -21,7 +21,7 @@ from kvnode.client.client import Client
 from kvnode.client.messages import Data
 from kvnode.pipeline.archives import Archive
 from kvnode.pipeline.collector import Collector, Record
-from kvnode.pipeline.errors import PipelineError
+from kvnode.pipeline.errors import OptionError, PipelineError
 from kvnode.pipeline.files import PathName
 from kvnode.pipeline.finding import is_bookkeeping
 from kvnode.pipeline.formats import detection
@@ -70,11 +70,11 @@ def export(
     path = os.fspath(output) if isinstance(output, str | os.PathLike) else ""
     format = format or detection.by_name(path) or "jsonl"
     if format not in FORMATS:
-        raise PipelineError(f"cannot export as {format}; use --format {', '.join(FORMATS)}")
+        raise OptionError(f"cannot export as {format}; use --format {', '.join(FORMATS)}")
     if lists not in ("json", "numbered", "padded"):
-        raise PipelineError("--lists must be json, numbered or padded")
+        raise OptionError("--lists must be json, numbered or padded")
     if format == "files" and (not path or (os.path.exists(path) and names_in(path))):
-        raise PipelineError("--format files needs a new or empty folder as its --output")
+        raise OptionError("--format files needs a new or empty folder as its --output")
     prefix = as_folder(prefix)
     collector = Collector(prefix, progress)
     read_store(Store(client, revision=revision), Exclusions(prefix, exclude), collector)

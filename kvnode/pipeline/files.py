@@ -9,7 +9,7 @@ from itertools import chain
 from typing import BinaryIO, TypeVar
 
 from kvnode.pipeline.collector import Collector
-from kvnode.pipeline.errors import PipelineError, check_switches
+from kvnode.pipeline.errors import OptionError, PipelineError, check_switches
 from kvnode.pipeline.finding import Finder, reporting
 from kvnode.pipeline.formats import assignments, detection, documents, dumps, jsonl, stand_ins, tree
 from kvnode.pipeline.formats.flattening import flatten
@@ -63,11 +63,11 @@ class Files:
             "empty-map": empty_map, "documents": documents,
             "ignore": [ignore] if isinstance(ignore, str) else list(ignore)})
         if format not in (None, *FORMATS):
-            raise PipelineError(f"unknown format {format}; use one of {', '.join(FORMATS)}")
+            raise OptionError(f"unknown format {format}; use one of {', '.join(FORMATS)}")
         if strip_newline and format != "files":
-            raise PipelineError("--strip-newline needs --format files")
+            raise OptionError("--strip-newline needs --format files")
         if self.paths.count(_STDIN) > 1:
-            raise PipelineError("standard input (-) can be read only once")
+            raise OptionError("standard input (-) can be read only once")
 
 
 def read_files(files: Files, out: Collector) -> None:

@@ -6,7 +6,7 @@ import re
 from collections.abc import Iterable
 
 from kvnode.client.messages import Data, as_bytes
-from kvnode.pipeline.errors import PipelineError, one_line
+from kvnode.pipeline.errors import OptionError, one_line
 
 
 def as_folder(prefix: Data) -> bytes:
@@ -43,11 +43,11 @@ class Exclusions:
         """Patterns for whole keys, each as the literal parts between its wildcards."""
         for pattern in self.as_given:
             if not pattern or re.search(rb"[?\[{]", pattern):
-                raise PipelineError(f'cannot exclude "{printable(pattern)}": a pattern must not be '
-                                    "empty, and * is its only wildcard")
+                raise OptionError(f'cannot exclude "{printable(pattern)}": a pattern must not be '
+                                  "empty, and * is its only wildcard")
             if pattern.startswith((b"./", b"!")) or pattern != pattern.strip():
-                raise PipelineError(f'cannot exclude "{printable(pattern)}": write a name below '
-                                    "the prefix, without ./ or ! before it or spaces around it")
+                raise OptionError(f'cannot exclude "{printable(pattern)}": write a name below '
+                                  "the prefix, without ./ or ! before it or spaces around it")
             names = _spellings(key_below(prefix, pattern).removeprefix(prefix))
             if pattern.startswith(prefix) and key_below(prefix, pattern) != pattern:
                 names += _spellings(pattern.removeprefix(prefix))   # below a/, a/b may mean b

@@ -20,6 +20,7 @@ from kvnode.pipeline.comparison import Comparison, Target
 from kvnode.pipeline.deletions import MaxDeletes, check_limit, check_prune
 from kvnode.pipeline.errors import (
     ConflictError,
+    OptionError,
     PipelineError,
     check_revision,
     check_switches,
@@ -67,10 +68,10 @@ def plan(
     check_switches(prune=prune, skip_existing=skip_existing, skip_invalid=skip_invalid)
     prefix = as_folder(prefix)
     if prune and not prefix:
-        raise PipelineError("--prune needs a --prefix, or it could delete any key of the store")
+        raise OptionError("--prune needs a --prefix, or it could delete any key of the store")
     if prune and skip_invalid:
-        raise PipelineError("--prune would delete the keys of skipped records, so it cannot be "
-                            "used with --on-error skip")
+        raise OptionError("--prune would delete the keys of skipped records, so it cannot be "
+                          "used with --on-error skip")
     target = Target(prefix, Exclusions(prefix, exclude), prune, skip_existing)
     contents = read_source(source, target.exclusions, prefix, progress, override=override,
                            skip_invalid=skip_invalid, max_record_bytes=max_record_bytes,
@@ -94,11 +95,11 @@ def plan_rollback(
     """
     to = check_when("to", to)
     if not as_folder(prefix) or (isinstance(to, int) and to < 1):
-        raise PipelineError("a rollback needs a --prefix, and a revision or a time for --to; "
-                            "`kvnode history` lists the revisions")
+        raise OptionError("a rollback needs a --prefix, and a revision or a time for --at; "
+                          "`kvnode history` lists the revisions")
     made = plan(client, Store(archive or client, revision=to), prefix=prefix, prune=True,
                 exclude=exclude, progress=progress)
-    if not (made.summary.total or made.unchanged or made.leased):
+    if made.is_empty:
         made.warnings.append(f"there is no key under {printable(made.prefix)} to roll back; "
                              "a rollback works on a folder, and not on one key")
     return made
@@ -177,6 +178,11 @@ class Plan:
     def __repr__(self) -> str:
         return f"<Plan for {printable(self.prefix)} at revision {self.revision}: {self.summary}>"
 
+    @property
+    def is_empty(self) -> bool:
+        """Whether the source has no key, and nothing would be deleted."""
+        return not (self.summary.total or self.unchanged or self.leased)
+
     def changes(self) -> Iterator[Change]:
         """Yields all changes, sorted by key."""
         return iter(self._comparison.changes)
@@ -227,8 +233,8 @@ class Plan:
         if isinstance(self._client, Archive):
             raise PipelineError("this plan compares with an archive, which can't be changed")
         if max_rate is not None and (atomic or max_rate <= 0):
-            raise PipelineError("--max-rate must be more than 0. It needs --no-atomic, because an "
-                                "atomic import is a single write")
+            raise OptionError("--max-rate must be more than 0. It needs --no-atomic, because an "
+                              "atomic import is a single write")
         comparison, earlier = self._comparison, Summary()
         writer = Writer(self._client, self._target.exclusions, self._progress, message)
         copy = None
@@ -296,7 +302,7 @@ class Plan:
     def _check_review(self, comparison: Comparison, atomic: bool, revision: int) -> None:
         check_revision("if_revision", revision)
         if revision < 1:
-            raise PipelineError("--if-revision needs the revision that `kvnode diff` printed")
+            raise OptionError("--if-revision needs the revision that `kvnode diff` printed")
         if revision == comparison.revision or not comparison.summary.total:
             return
         reviewed = self._comparison if revision == self.revision else self._compare(revision)

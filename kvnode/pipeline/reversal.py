@@ -22,7 +22,7 @@ from kvnode.pipeline.archives import Archive, Excerpt
 from kvnode.pipeline.changes import Change
 from kvnode.pipeline.collector import Collector, Contents, Record
 from kvnode.pipeline.comparison import Comparison, Target
-from kvnode.pipeline.errors import ConflictError, PipelineError, check_revision
+from kvnode.pipeline.errors import ConflictError, OptionError, PipelineError, check_revision
 from kvnode.pipeline.keys import printable
 from kvnode.pipeline.progress import Progress
 from kvnode.pipeline.spool import Spool
@@ -64,7 +64,7 @@ def read_steps(
     ends = [end for one in ranges for end in (one[0], one[-1])]
     first, last = min(ends), max(ends)
     if first < 1:
-        raise PipelineError(f"there is no revision {first}: revisions start at 1")
+        raise OptionError(f"there is no revision {first}: revisions start at 1")
     before_first = max(1, first - 1)
     client = past.excerpt(target.prefix, before_first, last) if isinstance(past, Archive) else past
     for revision in (last, before_first):      # reports a future or a compacted revision
@@ -99,7 +99,7 @@ def _ranges(revisions: Revisions) -> list[range]:
             one = range(one, one + 1)
         ranges += [one] if one else []
     if not ranges:
-        raise PipelineError("a revert needs a revision; `kvnode history` lists them")
+        raise OptionError("a revert needs a revision; `kvnode history` lists them")
     return ranges
 
 

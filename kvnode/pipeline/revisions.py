@@ -18,7 +18,7 @@ from kvnode.pipeline.archives import Archive, Gap, Point
 from kvnode.pipeline.changes import FIRST_KEYS_MAX, Action, Summary
 from kvnode.pipeline.collector import Collector
 from kvnode.pipeline.comparison import Comparison, Target
-from kvnode.pipeline.errors import PipelineError, check_when
+from kvnode.pipeline.errors import OptionError, PipelineError, check_when
 from kvnode.pipeline.keys import Exclusions, as_folder
 from kvnode.pipeline.progress import Progress, no_progress
 from kvnode.pipeline.sources import Store, read_store
@@ -134,7 +134,7 @@ def compare_revisions(
 
 def _select(prefix: Data, key: Data, exclude: Data | Iterable[Data]) -> tuple[_Span, Exclusions]:
     if key and prefix:
-        raise PipelineError("give either a prefix or a key, not both")
+        raise OptionError("give either a prefix or a key, not both")
     prefix = as_folder(prefix)
     return key_range(as_bytes(key) or prefix, b"", not key), Exclusions(prefix, exclude)
 
@@ -142,9 +142,9 @@ def _select(prefix: Data, key: Data, exclude: Data | Iterable[Data]) -> tuple[_S
 def _check_period(since: When, until: When) -> tuple[Point, Point]:
     since, until = check_when("since", since), check_when("until", until)
     if any(isinstance(end, int) and end < 0 for end in (since, until)):
-        raise PipelineError("--since and --until can't be negative: revisions start at 1")
+        raise OptionError("--since and --until can't be negative: revisions start at 1")
     if until and type(since) is type(until) and since > until:  # type: ignore[operator]
-        raise PipelineError("the period ends before it begins; swap --since and --until")
+        raise OptionError("the period ends before it begins; swap --since and --until")
     return since, until
 
 

@@ -13,7 +13,7 @@ from itertools import count
 from kvnode.client.client import Client
 from kvnode.pipeline.changes import Result
 from kvnode.pipeline.comparison import Comparison, Target
-from kvnode.pipeline.errors import PipelineError
+from kvnode.pipeline.errors import OptionError
 from kvnode.pipeline.exports import export, private_file
 from kvnode.pipeline.formats import detection
 from kvnode.pipeline.formats.jsonl import encode_line
@@ -25,8 +25,8 @@ class SavedCopy:
 
     def __init__(self, path: str, client: Client, target: Target, progress: Progress) -> None:
         if detection.by_name(path) not in (None, "jsonl"):
-            raise PipelineError(f"--save-previous writes JSONL, but {path} would be read back as "
-                                "another format; let its name end in .jsonl")
+            raise OptionError(f"--save-previous writes JSONL, but {path} would be read back as "
+                              "another format; let its name end in .jsonl")
         self._has_older = os.path.isfile(path)
         self._path = os.path.realpath(path) if self._has_older else path
         self._older = ""    # where the older file is now

@@ -14,7 +14,7 @@ from typing import Annotated, Any, Literal
 import msgspec
 
 from kvnode.base.extras import need
-from kvnode.pipeline.errors import PipelineError
+from kvnode.pipeline.errors import OptionError, PipelineError
 
 OPTIONS_FILE = ".kvnode.yml"
 _WILDCARDS_MAX = 3      # matching takes the length of a path to this power
@@ -39,9 +39,9 @@ def make_shape(options: Any) -> Shape:
         shape = msgspec.convert(options, Shape)
     except msgspec.ValidationError as error:
         known = ", ".join(Shape.__struct_encode_fields__)
-        raise PipelineError(f"invalid option: {error} (the options are {known})") from None
+        raise OptionError(f"invalid option: {error} (the options are {known})") from None
     if shape.documents == ():
-        raise PipelineError("invalid option: documents must name at least one")
+        raise OptionError("invalid option: documents must name at least one")
     ignoring(shape.ignore)
     return shape
 
@@ -67,13 +67,13 @@ def ignoring(patterns: tuple[str, ...]) -> Callable[[str], bool]:
     from pathspec import GitIgnoreSpec
 
     if len(patterns) > _PATTERNS_MAX:
-        raise PipelineError(f"there may be at most {_PATTERNS_MAX} patterns to ignore")
+        raise OptionError(f"there may be at most {_PATTERNS_MAX} patterns to ignore")
     if any(len(re.findall(r"\*\*(?![^/])|\*", one)) > _WILDCARDS_MAX for one in patterns):
-        raise PipelineError(f"a pattern to ignore may have at most {_WILDCARDS_MAX} wildcards")
+        raise OptionError(f"a pattern to ignore may have at most {_WILDCARDS_MAX} wildcards")
     try:
         spec = GitIgnoreSpec.from_lines(patterns)
     except (ValueError, re.error) as error:
-        raise PipelineError(f"invalid pattern to ignore: {error}") from None
+        raise OptionError(f"invalid pattern to ignore: {error}") from None
     seconds_left = _MATCHING_SECONDS
 
     def ignores(path: str) -> bool:

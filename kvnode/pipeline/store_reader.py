@@ -13,7 +13,7 @@ from kvnode.client.client import Client
 from kvnode.client.pages import Pager
 from kvnode.client.results import KeyValue, RangeResult
 from kvnode.pipeline.archives import Archive, Excerpt
-from kvnode.pipeline.errors import PipelineError, check_when
+from kvnode.pipeline.errors import OptionError, PipelineError, check_when
 
 _Store = TypeVar("_Store", bound=Client | Excerpt)
 
@@ -52,7 +52,7 @@ class StoreReader(Generic[_Store]):
             raise TypeError(f"expected a client from kvnode.connect, not {type(client).__name__}")
         revision = find_revision(client, "revision", revision)
         if revision < 0:
-            raise PipelineError(f"there is no revision {revision}: revisions start at 1")
+            raise OptionError(f"there is no revision {revision}: revisions start at 1")
         self.revision = revision
         self.client: _Store = client
         self._keys_only = keys_only

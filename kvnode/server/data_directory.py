@@ -44,8 +44,8 @@ def refuse_etcd_dir(path: str, flag: str = "data-dir") -> None:
     if any(glob(pattern, root_dir=path) for pattern in _ETCD_FILES):
         source = path if flag == "data-dir" else "DIR"
         raise ConfigError(
-            f"{path}: this is etcd's data directory; convert it with `kvnode migrate --from "
-            f"{source} --data-dir NEW`, or choose another --{flag}"
+            f"{path}: this is etcd's data directory; convert it with `kvnode migrate "
+            f"--source-data-dir {source} --data-dir NEW`, or choose another --{flag}"
         )
 
 

@@ -28,7 +28,7 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 from pathlib import Path
 
-from kvnode.base.errors import CallerError, ConfigError, require_format
+from kvnode.base.errors import ArgumentError, CallerError, ConfigError, require_format
 from kvnode.base.folders import names_in
 from kvnode.base.ports import CLIENT_PORT, PEER_PORT, ZMQ_PORT
 from kvnode.server.banner import command
@@ -156,7 +156,7 @@ def _check_ports(plan: Plan) -> None:
     """Raises CallerError unless all ports of the plan are valid and free."""
     first, last = plan.base_port, max(plan.ports())
     if last > 65535:
-        raise CallerError(f"--base-port {first}: {plan.nodes} members need ports up to {last}")
+        raise ArgumentError(f"--base-port {first}: {plan.nodes} members need ports up to {last}")
     for port in plan.ports():
         try:
             socket.create_server((HOST, port)).close()
@@ -313,7 +313,7 @@ def run(folder: Path, nodes: int | None, base_port: int | None, flags: Sequence[
     for word in flags:
         name = word.lstrip("-").partition("=")[0]
         if word.startswith("-") and name in OWN_FLAGS:
-            raise CallerError(f"--{name} is set by `kvnode dev` itself: leave it out")
+            raise ArgumentError(f"--{name} is set by `kvnode dev` itself: leave it out")
     plan, lock_fd = open_plan(folder.absolute(), nodes, base_port)
     try:
         return asyncio.run(_run(plan, flags))

@@ -31,7 +31,8 @@ def test_migration_from_a_majority_keeps_all_acknowledged_writes(tmp_path: Path)
     made.start(old)     # type: ignore[arg-type]
     keys = put_until(f"127.0.0.1:{old[0].port}", ACKNOWLEDGED,
                      lambda: [member.kill() for member in old])
-    sources = [word for i in (1, 2) for word in ("--from", str(tmp_path / "etcd" / f"n{i}"))]
+    sources = [word for i in (1, 2)
+               for word in ("--source-data-dir", str(tmp_path / "etcd" / f"n{i}"))]
     assert run(["migrate", *sources[:2], "--data-dir", str(tmp_path / "x")]) != 0
     assert not (tmp_path / "x").exists()
 

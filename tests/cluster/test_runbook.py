@@ -268,7 +268,7 @@ def test_someone_deleted_the_wrong_keys(operator: Operator) -> None:
     archive, identity = Archive(Folder(str(place))), x25519.Identity.generate()
     (operator.folder / "ops.key").write_text(str(identity))
     archiver = Server(["bash", "-c", operator.script(
-        f"cd {operator.folder}\n{EXPORTS}exec {shlex.join(CLI)} backup --to {place} --follow "
+        f"cd {operator.folder}\n{EXPORTS}exec {shlex.join(CLI)} backup --archive {place} --follow "
         f"--encrypt-to {identity.to_public()}")], lambda line: True)
 
     with operator.root() as client, archiver:
@@ -450,7 +450,7 @@ def test_a_process_hangs(operator: Operator) -> None:
 @slow
 def test_the_archive_lags(operator: Operator) -> None:
     (listing,) = BLOCKS["The archive lags"]
-    follow = ("kvnode backup --to /var/backups/kvnode --follow &\n"
+    follow = ("kvnode backup --archive /var/backups/kvnode --follow &\n"
               f"until {listing.strip()} | grep '^period '; do sleep 1; done")
     assert "history 0001-" in operator.run(follow, {"/var/backups/kvnode": operator.folder / "a"})
 

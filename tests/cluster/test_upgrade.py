@@ -93,7 +93,7 @@ def test_one_member_goes_back_until_the_finish(
         wait_status(node, NEW, NEW)
         node.wait_line("finished the upgrade")
         ok(ask(node, "snapshot", "save", tmp_path / "after.db")._replace(err=""))
-        said = ask(node, "backup", "--to", tmp_path / "backups").err
+        said = ask(node, "backup", "--archive", tmp_path / "backups").err
         assert f"the snapshot {TOO_NEW}" in said, said
         node.kill()     # before a flush
 

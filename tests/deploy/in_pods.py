@@ -32,7 +32,7 @@ from tests.support.netns import HUB, Net
 VALUES = {
     "tls": {"serverSecret": "server", "clientSecret": "client", "peerSecret": "peer"},
     "nativeSecret": "native",
-    "backup": {"to": "/backups", "claim": "backups"},
+    "backup": {"archive": "/backups", "claim": "backups"},
 }
 FOUNDED = "the cluster was founded before (see the ConfigMap kvnode-founding)"
 RECOVER = ("kvnode", "recover", "--yes", "/var/lib/kvnode/data", "--founding-configmap",
@@ -142,7 +142,7 @@ def maintenance(pods: Pods, number: int) -> Iterator[str]:
 
 def restore(pods: Pods, pod: str, backup: str) -> None:
     pods.exec(pod, "sh", "-c", "mv /var/lib/kvnode/data /var/lib/kvnode/before && "
-              f"kvnode backup restore {backup} --from $BACKUPS $MEMBER_FLAGS "
+              f"kvnode backup restore {backup} --archive $BACKUPS $MEMBER_FLAGS "
               "--initial-cluster-token $(date +%s)")
 
 

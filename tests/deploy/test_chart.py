@@ -29,7 +29,7 @@ EVERYTHING = {
     "tls": {"serverSecret": "server", "clientSecret": "client", "peerSecret": "peer"},
     "nativeSecret": "native",
     "flags": {"quota-backend-bytes": 4 << 30, "auto-compaction-retention": "1h", "pre-vote": False},
-    "backup": {"to": "/backups/kvnode", "claim": "backups", "envSecret": "login"},
+    "backup": {"archive": "/backups/kvnode", "claim": "backups", "envSecret": "login"},
     "antiAffinity": "preferred",
     "nodeSelector": {"disk": "ssd"},
     "tolerations": [{"key": "storage", "operator": "Exists"}],
@@ -37,8 +37,8 @@ EVERYTHING = {
     "podAnnotations": {"prometheus.io/scrape": "true"},
     "listenAddress": "[::]",
 }
-ARCHIVER = {"to": "s3://bucket/kvnode", "follow": True, "envSecret": "s3", "identitySecret": "age",
-            "encryptTo": ["age1first", "ssh-ed25519 second"]}
+ARCHIVER = {"archive": "s3://bucket/kvnode", "follow": True, "envSecret": "s3",
+            "identitySecret": "age", "encryptTo": ["age1first", "ssh-ed25519 second"]}
 VALUES = {
     "defaults": {},
     "everything": EVERYTHING,
@@ -46,7 +46,7 @@ VALUES = {
     "archiver": EVERYTHING | {"backup": ARCHIVER},
     "passwords": {
         "tls": {"serverSecret": "a", "clientSecret": "b", "requireClientCertificates": False},
-        "backup": {"to": "s3://bucket/kvnode", "serviceAccountName": "default"},
+        "backup": {"archive": "s3://bucket/kvnode", "serviceAccountName": "default"},
     },
 }
 
@@ -97,10 +97,10 @@ def test_lint() -> None:
     ({"replicas": 3}, "replicas"),
     ({"tls": {"serverSecret": "server"}}, "clientSecret"),
     ({"tls": {"clientSecret": "client"}}, "clientSecret"),
-    ({"backup": {"to": "/backups"}}, "to"),     # It would end with its pod.
-    ({"backup": {"to": "/tmp", "claim": "backups"}}, "to"),
-    ({"backup": {"follow": True}}, "to"),
-    ({"backup": ARCHIVER | {"keepFor": 30}}, "keepFor"),
+    ({"backup": {"archive": "/backups"}}, "archive"),     # It would end with its pod.
+    ({"backup": {"archive": "/tmp", "claim": "backups"}}, "archive"),
+    ({"backup": {"follow": True}}, "archive"),
+    ({"backup": ARCHIVER | {"keep": 30}}, "keep"),
     ({"backup": ARCHIVER | {"encryptTo": ["AGE-SECRET-KEY-1"]}}, "encryptTo"),
     ({"flags": {"force-new-cluster": True}}, "force-new-cluster"),
     ({"flags": {"initial-cluster-state": "new"}}, "initial-cluster-state"),
@@ -139,7 +139,7 @@ def test_history_is_compacted_unless_that_is_turned_off(flags: object, retention
 
 @pytest.mark.parametrize("account", ["", "cloud"])
 def test_only_a_maintenance_pod_among_the_tools_may_write_the_record(account: str) -> None:
-    values = {"backup": {"to": "s3://bucket", "serviceAccountName": account}}
+    values = {"backup": {"archive": "s3://bucket", "serviceAccountName": account}}
     objects = render(values | {"maintenance": [0]})
     maintenance, job, _ = (pod["spec"] for pod in pods_of(objects))
     (binding,) = of_kind(objects, "RoleBinding")

@@ -59,8 +59,8 @@ def test_a_node_with_a_read_only_root_serves_backs_up_and_restarts(host: Host) -
     host.run(*inside, "etcdctl", "defrag")
     host.run(*inside, "etcdctl", "snapshot", "save", "saved.db")
     host.run(*inside, "etcdutl", "snapshot", "restore", "saved.db", "--data-dir=restored")
-    host.run(*inside, "kvnode", "backup", "--to=backups")
-    host.run(*inside, "kvnode", "backup", "verify", "--from=backups")
+    host.run(*inside, "kvnode", "backup", "--archive=backups")
+    host.run(*inside, "kvnode", "backup", "verify", "--archive=backups")
     # The first process of a container ignores SIGTERM, unless it has a handler.
     host.podman("stop", "--time=60", "node")
     assert host.podman("inspect", "--format={{.State.ExitCode}}", "node") == "0\n"

@@ -169,7 +169,7 @@ def check_firing(folder: Path, alert: str, series: dict[str, str], counts: dict[
 
 def test_every_query_returns_data(tmp_path: Path, cluster: Cluster, prometheus: Prometheus) -> None:
     node = cluster.leader()
-    subprocess.run([*CLI, "--endpoints", f"http://{node.address}", "backup", "--to",
+    subprocess.run([*CLI, "--endpoints", f"http://{node.address}", "backup", "--archive",
                     tmp_path / "backups"], check=True, timeout=WAIT_SECONDS_MAX)
     prometheus.archiver.start()
     missing = set(queries())

@@ -49,7 +49,7 @@ def test_nginx_follows_imports_and_survives_mistakes(server: Target, tmp_path: P
     (port,), file, reloads = free_ports(1), tmp_path / "nginx.conf", tmp_path / "reloads"
     (tmp_path / "nginx.j2").write_text(TEMPLATE)
     command = f"render {tmp_path}/nginx.j2 {file} --prefix /web --check '{nginx} -t -c {{file}}'"
-    watch = f"{command} --watch --reload '{nginx} -c {file} -s reload && echo >> {reloads}'"
+    watch = f"{command} --follow --reload '{nginx} -c {file} -s reload && echo >> {reloads}'"
     with Client(server.url, timeout=60) as client:
         publish("a b c", port=str(port))
         with in_background(server.url, command) as once:

@@ -66,7 +66,7 @@ class World:
             return ["snapshot", "save", str(target), "--endpoints", self.url]
         if name == "restore":
             return ["snapshot", "restore", str(self.file), "--data-dir", str(target)]
-        return ["migrate", "--from", str(self.etcd), "--data-dir", str(target)]
+        return ["migrate", "--source-data-dir", str(self.etcd), "--data-dir", str(target)]
 
 
 @pytest.fixture(scope="module")

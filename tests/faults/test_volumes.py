@@ -66,9 +66,10 @@ def test_backup_and_restore(volume: Volumes) -> None:
     first = Node(volume("first") / ("long" * 25), prefix=CONTAINER)     # too long for a socket
     with first, Client(first.endpoint, timeout=60) as client:
         client.put(b"key", b"value")
-        contained(first, "backup", "--to", backups, "--endpoints", first.address)
+        contained(first, "backup", "--archive", backups, "--endpoints", first.address)
         contained(first, "snapshot", "save", backups / "s.db", "--endpoints", first.address)
-    contained(first, "backup", "restore", "--from", backups, "--data-dir", data, "--wal-dir", wal)
+    contained(first, "backup", "restore", "--archive", backups, "--data-dir", data,
+              "--wal-dir", wal)
     contained(first, "snapshot", "restore", backups / "s.db", "--data-dir", other)
     for node in (Node(data, f"--wal-dir={wal}", prefix=CONTAINER), Node(other, prefix=CONTAINER)):
         with node, Client(node.endpoint, timeout=60) as client:
@@ -87,7 +88,7 @@ def test_migrate(volume: Volumes, tmp_path: Path) -> None:
     with old:
         old.ctl("put", "key", "value")
     node = Node(volume("data"), "--name=peer", prefix=CONTAINER)
-    contained(node, "migrate", "--from", old.data_dir, "--data-dir", node.data_dir)
+    contained(node, "migrate", "--source-data-dir", old.data_dir, "--data-dir", node.data_dir)
     with node, Client(node.endpoint, timeout=60) as client:
         assert client.get(b"key").value == b"value"
 

@@ -67,8 +67,8 @@ def test_documented_backup_commands_work(
     # A backup without a manifest counts as interrupted, so the next one reuses its data.
     storage = open_storage("s3://backups/kvnode")
     storage.remove(storage.listing().files)
-    assert run(["backup", "--to", "s3://backups/kvnode"]) == 0
-    assert run(["backup", "verify", "--from", "s3://backups/kvnode"]) == 0
+    assert run(["backup", "--archive", "s3://backups/kvnode"]) == 0
+    assert run(["backup", "verify", "--archive", "s3://backups/kvnode"]) == 0
     assert "revisions 1 to 4, " in output["backup list"] and ": intact\n" in output["backup verify"]
     with Node(Path(restored)) as node, Client(f"http://{node.address}") as client:
         found = client.range("", prefix=True)
@@ -83,7 +83,7 @@ def test_documented_backup_commands_work(
 
     for part in (tmp_path / "backups/kvnode").glob("*/*"):
         part.write_bytes(part.read_bytes()[:-1])
-    assert run(["backup", "verify", "--from", f"{tmp_path}/backups/kvnode"]) == 1
+    assert run(["backup", "verify", "--archive", f"{tmp_path}/backups/kvnode"]) == 1
     assert ": damaged: " in capfd.readouterr().err
 
 
@@ -92,7 +92,7 @@ def test_backup_of_etcd(tmp_path: Path, capfd: pytest.CaptureFixture[str]) -> No
         pytest.skip(why_missing())
     place = str(tmp_path / "backups")
     with Etcd(tmp_path / "etcd") as etcd:
-        assert run(["backup", "--to", place, "--endpoints", f"http://{etcd.address}"]) == 0
+        assert run(["backup", "--archive", place, "--endpoints", f"http://{etcd.address}"]) == 0
     output = capfd.readouterr()
     assert output.err == "" and " is verified: revision 1, " in output.out
 
@@ -136,9 +136,9 @@ def test_an_encrypted_archive_in_s3_restores_and_rolls_back_but_shows_nothing(
         (tmp_path / "key").write_text(str(identity))
         monkeypatch.setenv("KVNODE_IDENTITY", f"{tmp_path}/key")
         for command in (
-            f"backup restore --from {place} --at {before} --data-dir {tmp_path}/restored",
+            f"backup restore --archive {place} --at {before} --data-dir {tmp_path}/restored",
             f"history --archive {place} --prefix /shop/ --since 7d",
-            f"rollback --archive {place} --prefix /shop/ --to {before}",
+            f"rollback --archive {place} --prefix /shop/ --at {before}",
         ):
             assert run(command.split()) == 0, command
         assert re.search(r"127\.0\.0\.1.*secret message", capfd.readouterr().out)

@@ -105,7 +105,7 @@ def test_to_etcd_and_back(tmp_path: Path, seed: int, steps: int) -> None:
 
     keys = put_until(etcd.address, ACKNOWLEDGED, etcd.kill)
     second = tmp_path / "second"
-    assert run(["migrate", "--from", str(etcd.data_dir), "--data-dir", str(second)]) == 0
+    assert run(["migrate", "--source-data-dir", str(etcd.data_dir), "--data-dir", str(second)]) == 0
     node = Node(second, "--name", "peer")
     node.start()
     stored = ctl(node, "get", "load/", "--prefix", "--keys-only").encode().split()

@@ -301,7 +301,7 @@ def fill(files: Path, lines: list[str]) -> tuple[dict[str, Any], int]:
             wait_archived(archive, client)
             session = write("logged")
             wait_archived(archive, client)
-        assert run(["backup", f"--endpoints={url}", login, f"--to={files / 'backup'}"]) == 0
+        assert run(["backup", f"--endpoints={url}", login, f"--archive={files / 'backup'}"]) == 0
         time_ms = client.get("flushed/once", stamps=True).stamp.time_ms
         expected = {"resent": list(play(node, resent, lines)),
                     "contents": list(play(node, contents(expiries, time_ms), lines))}

@@ -118,7 +118,7 @@ class ArchiverProcess(Server):
         (port,) = free_ports(1)
         self.address = f"127.0.0.1:{port}"
         super().__init__(
-            [*CLI, "backup", "--follow", f"--to={place}", f"--endpoints={urls}",
+            [*CLI, "backup", "--follow", f"--archive={place}", f"--endpoints={urls}",
              f"--listen-metrics={self.address}", *flags], lambda line: "archiving history" in line)
 
     def lag(self) -> float:

@@ -41,9 +41,10 @@ class Console(Server):
     name = "kvnode ui"
 
     def __init__(self, endpoints: str, *flags: str, env: Mapping[str, str] | None = None) -> None:
+        defaults = "--no-browser", f"--command-timeout={WAIT_SECONDS}s"
+        by_name = {flag.partition("=")[0]: flag for flag in (*defaults, *flags)}
         super().__init__(
-            [sys.executable, "-m", "kvnode", "ui", "--no-browser", f"--endpoints={endpoints}",
-             f"--command-timeout={WAIT_SECONDS}s", *flags],
+            [sys.executable, "-m", "kvnode", "ui", f"--endpoints={endpoints}", *by_name.values()],
             lambda line: line.startswith(_READY), {"PYTHONPATH": str(ROOT), **(env or {})})
 
     def __enter__(self) -> Self:

@@ -121,7 +121,7 @@ terminationMessagePolicy: FallbackToLogsOnError
 
 {{/* Takes the values of `backup`. The words that the CronJob and the archiver share, as JSON. */}}
 {{- define "kvnode.backupCommand" -}}
-{{- $words := list "kvnode" "backup" (printf "--to=%s" .to) }}
+{{- $words := list "kvnode" "backup" (printf "--archive=%s" .archive) }}
 {{- range .encryptTo }}
 {{- $words = append $words (printf "--encrypt-to=%s" .) }}
 {{- end }}

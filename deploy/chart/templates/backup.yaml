@@ -1,6 +1,6 @@
 {{- with .Values.backup }}
-{{- if and .to (not .follow) }}
-{{- $command := append (include "kvnode.backupCommand" . | fromJsonArray) (printf "--keep=%d" (int .keep)) -}}
+{{- if and .archive (not .follow) }}
+{{- $command := append (include "kvnode.backupCommand" . | fromJsonArray) (printf "--keep-last=%d" (int .keepLast)) -}}
 apiVersion: batch/v1
 kind: CronJob
 metadata:

@@ -6,7 +6,7 @@ repeated sync of these values can stop the cluster, but can't recover or restore
 {{- $member := printf "%s-%d" (include "kvnode.name" $) (int .) }}
 {{- $url := include "kvnode.peerURL" (list $ $member) }}
 {{- $flags := printf "--name=%s --data-dir=%s --initial-advertise-peer-urls=%s --founding-configmap=%s-founding" $member (include "kvnode.dataDir" $) $url (include "kvnode.name" $) }}
-{{- $env := dict "MEMBER_FLAGS" $flags "BACKUPS" $.Values.backup.to }}
+{{- $env := dict "MEMBER_FLAGS" $flags "BACKUPS" $.Values.backup.archive }}
 ---
 apiVersion: v1
 kind: Pod

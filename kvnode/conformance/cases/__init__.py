@@ -9,7 +9,7 @@ from collections.abc import Iterable
 from importlib import import_module
 from inspect import iscoroutinefunction
 
-from kvnode.base.errors import CallerError
+from kvnode.base.errors import ArgumentError
 from kvnode.conformance.trial import Case
 
 GROUPS = (
@@ -24,10 +24,10 @@ ALL: dict[str, Case] = {
 
 
 def select(words: Iterable[str]) -> dict[str, Case]:
-    """Returns the cases with these names or in these groups. Errors: CallerError."""
+    """Returns the cases with these names or in these groups. Errors: ArgumentError."""
     chosen: dict[str, Case] = {}
     for word in words:
         if word not in ALL and word not in GROUPS:
-            raise CallerError(f'there is no case or group "{word}": see kvnode conformance --list')
+            raise ArgumentError(f'there is no case or group "{word}": --list shows them')
         chosen |= {name: case for name, case in ALL.items() if word in (name, name.split("/")[0])}
     return chosen

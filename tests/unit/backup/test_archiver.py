@@ -59,7 +59,7 @@ def archive(tmp_path: Path) -> Archive:
 
 
 def kvnode(archive: Archive, *words: object) -> int:
-    return run(["backup", *map(str, words), "--from", archive.storage.place])
+    return run(["backup", *map(str, words), "--archive", archive.storage.place])
 
 
 def listed(archive: Archive, capfd: pytest.CaptureFixture[str]) -> list[str]:

@@ -91,7 +91,7 @@ def test_two_archivers_are_killed_while_they_prune(tmp_path: Path) -> None:
         assert period.first > first
         for revision in {*range(period.first, period.last, 97), period.last}:
             assert restored(archive, revision=revision) == live(client, revision)
-        assert run(["backup", "verify", "--from", archive.storage.place, "--against", url]) == 0
+        assert run(["backup", "verify", "--archive", archive.storage.place, "--against", url]) == 0
 
 
 @pytest.mark.slow(seconds=25)
@@ -188,7 +188,8 @@ def test_kubernetes_gets_a_deleted_namespace_back(tmp_path: Path) -> None:
         members = ",".join(f"{node.data_dir.name}={node.peer_url}" for node in cluster.nodes)
         for node in cluster.nodes:
             shutil.rmtree(node.data_dir)
-            assert run(["backup", "restore", "--from", archive.storage.place, "--at", second_before,
+            assert run(["backup", "restore", "--archive", archive.storage.place,
+                        "--at", second_before,
                         f"--data-dir={node.data_dir}", f"--name={node.data_dir.name}",
                         f"--initial-cluster={members}",
                         f"--initial-advertise-peer-urls={node.peer_url}"]) == 0

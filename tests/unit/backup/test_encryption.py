@@ -112,7 +112,7 @@ def test_a_missing_or_wrong_key_says_so(
     new = add(tmp_path, new_key(tmp_path / "new"), taken=2)
     with pytest.raises(NoKeyError, match="is encrypted, and no private key is given"):
         next(reader(tmp_path).read(old))
-    verify = ["backup", "verify", "--from", str(tmp_path)]
+    verify = ["backup", "verify", "--archive", str(tmp_path)]
     assert run(verify) == 0
     assert capfd.readouterr().out.count("intact by its checksums") == 2
     monkeypatch.setenv("KVNODE_IDENTITY", f"{tmp_path}/new")
@@ -121,7 +121,7 @@ def test_a_missing_or_wrong_key_says_so(
     assert out == f"{new.name}: intact\n" and f"{old.name}: the private key does not fit" in err
     assert run([*verify, f"--identity={tmp_path}/old", f"--identity={tmp_path}/new"]) == 0
     data = tmp_path / "data"
-    assert run(["backup", "restore", old.name, f"--from={tmp_path}", f"--data-dir={data}"]) == 1
+    assert run(["backup", "restore", old.name, f"--archive={tmp_path}", f"--data-dir={data}"]) == 1
     assert "the private key does not fit" in capfd.readouterr().err and not data.exists()
 
 
@@ -144,7 +144,7 @@ def test_a_bad_key_is_refused_at_once_and_no_secret_is_shown(
         *((["verify", "--identity", f"{tmp_path}/{name}"], "is not a private key")
           for name in ("public", "cut", "empty")),
     ]:
-        assert run(["backup", *words, "--to", f"{tmp_path}/backups"]) != 0
+        assert run(["backup", *words, "--archive", f"{tmp_path}/backups"]) != 0
         error = capfd.readouterr().err
         assert message in error and secret[20:40] not in error, words
     assert not (tmp_path / "backups").exists()

@@ -149,7 +149,7 @@ def test_a_snapshot_does_not_hide_the_changes_after_it(archive: Archive, tmp_pat
         (tmp_path / file.name).unlink()
     with pytest.raises(CorruptionError, match=f"continue backup {snapshot.name} are missing"):
         choose(archive)
-    assert run(["backup", "verify", "--from", str(tmp_path)]) == 1
+    assert run(["backup", "verify", "--archive", str(tmp_path)]) == 1
     assert choose(archive, snapshot.name).revision == 4
 
 
@@ -199,7 +199,7 @@ def test_a_clock_that_was_far_ahead_spoils_only_its_hour(
     for minute, why in (75, "clock was set back"), (141, "it ends at"):
         with pytest.raises(NotArchivedError, match=why):
             choose(archive, time_ms=minute * 60_000)
-    assert run(["backup", "list", "--from", archive.storage.place]) == 0
+    assert run(["backup", "list", "--archive", archive.storage.place]) == 0
     assert re.search("twice .*T01:10.* to .*T02:00", capfd.readouterr().out)
 
 
@@ -217,7 +217,7 @@ def test_a_newer_history_without_a_snapshot_is_not_passed_over(archive: Archive)
 def test_verify_finds_a_history_whose_only_manifest_is_gone(
     archive: Archive, capfd: pytest.CaptureFixture[str], history: str
 ) -> None:
-    verify = ["backup", "verify", "--from", archive.storage.place]
+    verify = ["backup", "verify", "--archive", archive.storage.place]
     snapshots = {}
     for name, revision in (HISTORY, 1), ("0002-c", 8):
         snapshots[name] = add_snapshot(archive, revision, name)

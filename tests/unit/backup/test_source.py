@@ -128,7 +128,7 @@ def test_history_and_export_need_no_cluster(
     assert "a: '1'\nold: in the snapshot\n" in kvnode(*export, "--at", at(1.5)).replace('"', "'")
     assert f"3 exported; revision {fourth}" in kvnode(*export)
     assert "it ends at" in kvnode(*export, "--at", at(5), status=1)
-    assert "no backup holds" in kvnode(*export, "--rev", first - 2, status=1)
+    assert "no backup holds" in kvnode(*export, "--at", first - 2, status=1)
 
 
 def test_a_rollback_after_a_compaction_touches_only_its_prefix(
@@ -141,7 +141,7 @@ def test_a_rollback_after_a_compaction_touches_only_its_prefix(
     client.delete("/shop", prefix=True)
     client.txn(then=[put("/shop/b", "2"), put("/shop/is", "2", lease=lease)])
     client.compact(client.put("/shop/new", "2").revision)       # The archive lacks all of these.
-    before, words = stored(client), ("--prefix=/shop/", "--to", at(1))
+    before, words = stored(client), ("--prefix=/shop/", "--at", at(1))
     assert "- /shop/a\n~ /shop/b\n+ /shop/new\n" in kvnode(
         "diff", "--prefix=/shop/", "--at", at(1), status=1)
     assert "- /shop/a\n" in kvnode("diff", "--prefix=/shop/", status=1)
@@ -149,9 +149,9 @@ def test_a_rollback_after_a_compaction_touches_only_its_prefix(
     kvnode("diff", tmp_path / "a.env", "--prefix=/shop/", "--at", at(0), "--prune", NO_CLUSTER)
     assert "+ /shop/a\n~ /shop/b\n- /shop/new\n" in kvnode("rollback", *words, "--dry-run")
     assert "would be deleted" in kvnode("rollback", *words, "--max-deletes=0", status=1)
-    assert "needs a --prefix" in kvnode("rollback", "--to", at(1), status=1)
-    assert "a revision or a time for --to" in kvnode("rollback", "--prefix=/shop/", status=1)
-    assert "source is empty" in kvnode("rollback", "--prefix=/shop/", "--to", at(1),
+    assert "needs a --prefix" in kvnode("rollback", "--at", at(1), status=128)
+    assert "a revision or a time for --at" in kvnode("rollback", "--prefix=/shop/", status=128)
+    assert "source is empty" in kvnode("rollback", "--prefix=/shop/", "--at", at(1),
                                        "--exclude=a,b", status=1)
     assert stored(client) == before
     assert "1 left out because of a lease" in kvnode("rollback", *words)
@@ -188,7 +188,7 @@ def test_a_plain_backup_is_a_source(client: Client, archive: Archive, kvnode: Co
     client.txn(then=[delete("/shop/a"), put("/shop/b", "2")])
     job.take(client, archive)
     client.compact(client.delete("/shop/b").revision)
-    kvnode("rollback", "--prefix=/shop/", "--to", revision)
+    kvnode("rollback", "--prefix=/shop/", "--at", revision)
     assert stored(client) == {"/shop/a": "1"}
     assert '"2"' in kvnode("export", NO_CLUSTER)
     assert "has no changes" in kvnode("revert", revision + 1, status=1)
@@ -216,7 +216,7 @@ def test_no_gap_is_silent(client: Client, archive: Archive, kvnode: Command) -> 
     assert history("--since", at(0), "--until", at(1)) == ([before], [])
     assert history("--since", after, "--until", after) == ([after], [])
     assert "Warning: the archive has a gap" in kvnode("history", NO_CLUSTER)
-    for words in (["rollback", "--to", at(5)], ["revert", before, after]):
+    for words in (["rollback", "--at", at(5)], ["revert", before, after]):
         assert "has a gap" in kvnode(*words, "--prefix=/shop/", status=1)
     assert "does not have revision" in kvnode("revert", lost, status=1)
 
@@ -224,7 +224,7 @@ def test_no_gap_is_silent(client: Client, archive: Archive, kvnode: Command) -> 
     recording.catch_up(ms(20), late=True)
     assert history("--since", at(11), "--until", at(20))[1] == [(at(11), at(20))]
     assert history("--since", at(10), "--until", at(11))[1] == []
-    assert "are unknown" in kvnode("rollback", "--prefix=/shop/", "--to", at(15), status=1)
+    assert "are unknown" in kvnode("rollback", "--prefix=/shop/", "--at", at(15), status=1)
 
 
 def test_a_revision_of_two_histories_needs_a_choice(
@@ -258,7 +258,7 @@ def test_an_encrypted_or_damaged_archive_says_so(
         assert "/shop/a" in kvnode(name, f"--identity={tmp_path}/right")
     for path in tmp_path.glob("changes/*/*/*"):
         path.write_bytes(path.read_bytes()[:-1])
-    assert "checksum" in kvnode("rollback", "--prefix=/shop/", "--to", recording.last,
+    assert "checksum" in kvnode("rollback", "--prefix=/shop/", "--at", recording.last,
                                 f"--identity={tmp_path}/right", status=1)
 
 

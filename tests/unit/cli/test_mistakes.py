@@ -47,7 +47,7 @@ from tests.support.paths import ROOT
     ("register a h:1 --ttl 9s", "without a unit"), ("dev --nodes 9", "at most 7"),
     ("register \udcff h:1", "not valid UTF-8"), ("exec ls -l", "put -- before"),
     ("render / b --prefix p", "/ is not a file"), ("render a b --mode 999", "such as 0644"),
-    ("check perf l --load xxl", "takes only flags"), ("backup --to ftp://h/a", "s3://bucket"),
+    ("check perf l --load xxl", "takes only flags"), ("backup --archive ftp://h/a", "s3://bucket"),
 ], ids=lambda text: ascii(text[:40]))
 def test_advice(bare: Run, typed: str, advice: str) -> None:
     done = bare(*typed.split())
@@ -64,7 +64,7 @@ def test_files_that_are_missing_or_swapped(bare: Run, tmp_path: Path) -> None:
         (f"--key {one.key}", "needs its certificate"),
         (f"--cacert {tmp_path}", f"{tmp_path}: Is a directory"),
     ):
-        for name in "get a", f"backup --to {tmp_path} --follow":
+        for name in "get a", f"backup --archive {tmp_path} --follow":
             done = bare(*name.split(), "--endpoints=127.0.0.1:1", *flags.split())
             assert done.status and advice in done.err
 
@@ -72,7 +72,7 @@ def test_files_that_are_missing_or_swapped(bare: Run, tmp_path: Path) -> None:
 def test_a_busy_port_for_metrics(bare: Run, tmp_path: Path) -> None:
     with socket.create_server(("127.0.0.1", 0)) as busy:
         address = f"127.0.0.1:{busy.getsockname()[1]}"
-        done = bare("backup", "--to", str(tmp_path), "--follow", "--listen-metrics", address)
+        done = bare("backup", "--archive", str(tmp_path), "--follow", "--listen-metrics", address)
     assert f"can't listen on {address}: Address already in use" in done.err
 
 

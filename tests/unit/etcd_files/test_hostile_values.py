@@ -68,7 +68,7 @@ def migrate(buckets: Buckets, *flags: str) -> int:
         path = Path("etcd/member") / name
         path.parent.mkdir(parents=True, exist_ok=True)
         path.write_bytes(data)
-    return run(["migrate", "--from=etcd", *flags])
+    return run(["migrate", "--source-data-dir=etcd", *flags])
 
 
 def use(folder: str) -> None:

@@ -37,7 +37,8 @@ def test_any_majority_has_the_true_members(folder: Path) -> None:
     for names in (("n0", "n1"), ("n1", "n2"), ("n0", "n2")):
         assert_members(folder, *names)
     sources = f"{folder / 'n1'},{folder / 'n2'}"
-    assert run(["migrate", "--from", sources, "--name=n2", f"--data-dir={folder / 'new'}"]) == 0
+    assert run(["migrate", "--source-data-dir", sources, "--name=n2",
+                f"--data-dir={folder / 'new'}"]) == 0
 
 
 def test_the_founder_alone_is_no_majority(folder: Path) -> None:
@@ -67,5 +68,5 @@ def test_each_member_may_have_its_log_elsewhere(folder: Path, tmp_path: Path) ->
     logs = [str(shutil.move(f"{path}/member/wal", f"{path}-log")) for path in paths]
     with best_of(paths, logs) as best:
         assert len(best.members.voters()) == 3
-    with pytest.raises(CallerError, match="for each --from"), best_of(paths, logs[:1]):
+    with pytest.raises(CallerError, match="for each --source-data-dir"), best_of(paths, logs[:1]):
         pass

@@ -51,7 +51,7 @@ def wait_text(name: str, text: str) -> None:
 
 @contextmanager
 def watching(url: str, check: str = "", reload: str = "", settle: float = 0) -> Iterator[None]:
-    """Runs the loop of `render --watch` on a client's thread."""
+    """Runs the loop of `render --follow` on a client's thread."""
     async def start() -> None:
         feed = await Feed(client._async, b"/app/", "", False)
         file = rendering.RenderedFile(Template("in.j2"), OUT, check, reload, 60, None)
@@ -209,7 +209,7 @@ def test_watching_starts_stale_survives_compaction_and_ends_at_sigterm(
     store.run(f"{RENDER} --cache cache --endpoints {store.url},{target.scheme}://127.0.0.1:{port}")
     OUT.unlink()
     check = "if grep -q hang {file}; then echo $$ > pid; sleep 600; fi"
-    with in_background(f"{target.scheme}://127.0.0.1:{port}", f"{RENDER} --watch --cache cache "
+    with in_background(f"{target.scheme}://127.0.0.1:{port}", f"{RENDER} --follow --cache cache "
                        f"--command-timeout 2s --check '{check}'") as render:
         render.wait_line("are stale")
         wait_text("out", "a=1\n")
@@ -424,7 +424,7 @@ def test_a_wrong_password_is_no_outage(store: StoreUnderTest) -> None:
     store.client.user_grant_role("root", "root")
     store.client.auth_enable()
     try:
-        for command in (f"{RENDER} --cache cache --watch", "register web 10.0.0.1:80"):
+        for command in (f"{RENDER} --cache cache --follow", "register web 10.0.0.1:80"):
             assert "authentication failed" in store.run(f"{command} --user root:wrong", 1)
         with Client(store.url, timeout=60) as nobody, pytest.raises(RequestError):
             nobody.mirror("/app/", cache="cache")

@@ -104,7 +104,7 @@ def test_an_old_instance_leaves_its_successor_alone(store: StoreUnderTest) -> No
 
 @pytest.mark.parametrize("words", [
     "web 10.0.0.1", "web ::1:80", "web 0.0.0.0:80", "web [::]:80", "web a:65536", "web a/b:1",
-    "/ a:1", "web a:1 --dns a/b", "web a:1 --check ''", "web a:1 --interval 0s"])
+    "/ a:1", "web a:1 --dns a/b", "web a:1 --check ''", "web a:1 --every 0s"])
 def test_bad_arguments(store: StoreUnderTest, words: str) -> None:
     store.refused(f"register {words}", 128)
 
@@ -167,7 +167,7 @@ def test_closing_does_not_wait_out_a_long_outage(store: StoreUnderTest, target: 
 @pytest.mark.slow(seconds=10)
 def test_sigterm_removes_the_entry_during_a_check(store: StoreUnderTest) -> None:
     check = "if test -e hang; then touch hanging; sleep 600; fi"
-    with in_background(store.url, f"register web {ADDRESS} --ttl 600 --interval 50ms "
+    with in_background(store.url, f"register web {ADDRESS} --ttl 600 --every 50ms "
                                   f"--timeout 10m --check '{check}'") as command:
         command.wait_line("is registered")
         Path("hang").touch()

@@ -92,7 +92,7 @@ def test_targets_take_turns_and_runs_can_be_compared(
 
 def test_a_sweep_reports_the_load_that_was_carried(bench: Bench, node: Node) -> None:
     sweep = f"sweep --endpoints {node.address} --key-space-size 5"
-    said = bench(f"{sweep} kubernetes --total 20 --nodes 1000 --max 1500 --slo p99<1h")
+    said = bench(f"{sweep} kubernetes --total 20 --kubernetes-nodes 1000 --max 1500 --slo p99<1h")
     assert "carries 1,500 nodes. No higher load was tried." in said
     assert "at no load" in bench(f"{sweep} put --total 1 --rate 3 --slo p99<1us", 1)
 
@@ -102,8 +102,8 @@ def test_a_sweep_reports_the_load_that_was_carried(bench: Bench, node: Node) -> 
 def test_a_signal_leaves_no_keys(node: Node, client: Client, number: int) -> None:
     """The signal comes twice, when the live view shows the load."""
     with subprocess.Popen(
-        [sys.executable, "-m", "kvnode", "bench", "kubernetes", "--nodes=100", "--duration=10m",
-         "--warm-up=0", "--endpoints", node.address],
+        [sys.executable, "-m", "kvnode", "bench", "kubernetes", "--kubernetes-nodes=100",
+         "--duration=10m", "--warm-up=0", "--endpoints", node.address],
         stdout=subprocess.PIPE, stderr=subprocess.PIPE, encoding="utf-8",
         env=os.environ | {"FORCE_COLOR": "1", "TERM": "xterm"},
     ) as process:

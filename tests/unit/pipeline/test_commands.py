@@ -68,40 +68,41 @@ def test_an_invalid_source_writes_nothing_and_leaves_no_state(store: StoreUnderT
 
 @on_one_store
 @pytest.mark.parametrize(("command", "status", "text"), [
-    ("import 8.env --prefix '' --prune", 1, "needs a --prefix"),
-    ("import 8.env --prefix /p/ --prune --on-error skip", 1, "skipped records"),
+    ("import 8.env --prefix '' --prune", 128, "needs a --prefix"),
+    ("import 8.env --prefix /p/ --prune --on-error skip", 128, "skipped records"),
     ("import 4.env --prefix /p/ --prune", 1, "6 of 10 keys"),
     ("import 4.env --prefix /p/ --prune --dry-run", 1, "--max-deletes 6"),
     ("diff 4.env --prefix /p/ --prune", 2, "would refuse this: 6 of 10 keys"),
     ("diff 0.env --prefix /p/ --prune --max-deletes 100%", 2, "the source is empty"),
     ("import 8.env --prefix /p/ --prune --max-deletes 1", 1, "--max-deletes is 1"),
     ("import 8.env --prefix /p/ --prune --max-deletes 19.9%", 1, "2 of 10 keys"),
-    ("import 8.env --prefix /p/ --prune --max-deletes 0.2", 1, "such as 25%"),
-    ("import 8.env --prefix /p/ --prune --yes", 1, "unknown flag"),
-    ("import 0.env --prefix /p/ --prune --max-deletes 100%", 1, "--allow-empty-source"),
-    ("import 0.env --prefix /p/ --prune --allow-empty-source --max-deletes 9", 1, "10 of 10"),
-    ("import 4.env --prefix /p/ --prune --allow-empty-source", 1, "6 of 10"),
-    ("import . --override --on-error skip --rejects r.jsonl", 1, "outside the source"),
+    ("import 8.env --prefix /p/ --prune --max-deletes 0.2", 128, "such as 25%"),
+    ("import 8.env --prefix /p/ --prune --yes", 128, "unknown flag"),
+    ("import 0.env --prefix /p/ --prune --max-deletes 100%", 1, "--allow-empty"),
+    ("import 0.env --prefix /p/ --prune --allow-empty --max-deletes 9", 1, "10 of 10"),
+    ("import 4.env --prefix /p/ --prune --allow-empty", 1, "6 of 10"),
+    ("import . --override --on-error skip --rejects r.jsonl", 128, "outside the source"),
     ("revert", 128, "expected a revision"),
     ("revert 9-5", 128, "expected a revision"),
     ("revert 5..9", 128, "such as 42-57"),
-    ("revert 0", 1, "no revision 0"),
+    ("revert 0", 128, "no revision 0"),
     ("revert 2-99999999999999", 1, "does not exist yet"),
     ("import 0.env --prefix /p/ --prune", 1, "the source is empty"),
     ("import - --format env --prefix /p/ --prune", 1, "pipe"),
     ("import - --prefix /p/", 6, "--format"),
     ("import 8.env typo --prefix /p/ --prune", 6, "typo: no such file"),
-    ("import --from 127.0.0.1:1 --command-timeout 50ms --prefix /p/ --prune", 1, "127.0.0.1:1"),
-    ("import 8.env --format csv", 1, "unknown format"),
-    ("import 8.env --max-rate 5", 1, "--no-atomic"),
+    ("import --source-endpoints 127.0.0.1:1 --command-timeout 50ms --prefix /p/ --prune", 1,
+     "127.0.0.1:1"),
+    ("import 8.env --format csv", 128, "unknown format"),
+    ("import 8.env --max-rate 5", 128, "--no-atomic"),
     ("import 8.env --save-previous typo/copy", 6, "typo"),
-    ("import 8.env --save-previous copy.json", 1, ".jsonl"),
-    ("export --prefix /p/ --format files -o .", 1, "new or empty folder"),
-    ("rollback --to 1", 1, "needs a --prefix"),
-    ("rollback --prefix /p/", 1, "--to"),
-    ("rollback --prefix /p/ --to 999999", 1, "does not exist yet"),
+    ("import 8.env --save-previous copy.json", 128, ".jsonl"),
+    ("export --prefix /p/ --format files -o .", 128, "new or empty folder"),
+    ("rollback --at 1", 128, "needs a --prefix"),
+    ("rollback --prefix /p/", 128, "--at"),
+    ("rollback --prefix /p/ --at 20270105", 1, "revision 20270105 does not exist yet"),
     ("diff typo", 2, "no such file"),
-    ("diff 8.env --typo", 2, "unknown flag"),
+    ("diff 8.env --typo", 128, "unknown flag"),
     ("diff 8.env --endpoints 127.0.0.1:1 --command-timeout 50ms", 2, "is the node up"),
 ])
 def test_refusals(store: StoreUnderTest, command: str, status: int, text: str) -> None:
@@ -109,7 +110,7 @@ def test_refusals(store: StoreUnderTest, command: str, status: int, text: str) -
     store.run("import 10.env --prefix /p/")
     assert text in store.refused(command, status, stdin=env(9))
     assert "2 deleted" in store.run("import 8.env --prefix /p/ --prune")
-    assert "8 deleted" in store.run("import 0.env --prefix /p/ --prune --allow-empty-source")
+    assert "8 deleted" in store.run("import 0.env --prefix /p/ --prune --allow-empty")
 
 
 @on_one_store
@@ -137,9 +138,9 @@ def test_prune_and_undo_leave_the_keys_of_others(store: StoreUnderTest) -> None:
 def test_a_forgotten_source_is_not_an_empty_one(store: StoreUnderTest) -> None:
     """In CI, `kvnode import $UNSET` has no path, and nothing on standard input."""
     store.run("import --prefix /p/ --format env", stdin="a=1")
-    assert "no source" in store.refused("import --prefix /p/ --prune --allow-empty-source", 128)
+    assert "no source" in store.refused("import --prefix /p/ --prune --allow-empty", 128)
     assert "is empty" in store.refused("import - --prefix /p/ --prune --max-deletes 100%")
-    assert "1 deleted" in store.run("import - --prefix /p/ --prune --allow-empty-source")
+    assert "1 deleted" in store.run("import - --prefix /p/ --prune --allow-empty")
 
 
 def test_an_excluded_key_that_is_replaced_can_be_restored(store: StoreUnderTest) -> None:
@@ -228,7 +229,7 @@ def test_history_rollback_and_compaction(store: StoreUnderTest) -> None:
     first = store.contents()
     for _ in range(2):      # the second run must keep the copy
         store.run("import 2.env --prefix /h/ --save-previous copy.jsonl")
-    assert "2 of 7" in store.refused(f"rollback --prefix /h/ --to {start + 1} --max-deletes 1")
+    assert "2 of 7" in store.refused(f"rollback --prefix /h/ --at {start + 1} --max-deletes 1")
     store.client.delete("/h/k0")
     store.put({"/h2": "1"})
     listed = json.loads(store.run("history --prefix /h -w json"))["revisions"]
@@ -238,7 +239,7 @@ def test_history_rollback_and_compaction(store: StoreUnderTest) -> None:
         f"Note: the history before revision {start} has been compacted\n"
         f"revision {start + 3}  .*\n  - /h/k0\n", store.run("history --prefix /h/ --limit 1"))
     store.client.compact(store.revision)
-    assert "has been compacted" in store.refused(f"rollback --prefix /h/ --to {start + 1}")
+    assert "has been compacted" in store.refused(f"rollback --prefix /h/ --at {start + 1}")
     store.run("import copy.jsonl --prefix /h/ --prune")
     assert store.contents() == first | {"/h2": "1"} and mode("copy.jsonl") == 0o600
 
@@ -299,8 +300,8 @@ def test_copy_from_etcd(store: StoreUnderTest, etcd: Etcd) -> None:
     with kvnode.connect(f"http://{etcd.address}") as source:
         source.put("/old/a", b"\xff")
         source.put("/old/leased", "1", lease=source.grant(600).id)
-    assert "1 left out" in store.run(f"import --from {etcd.address} --prefix /old/")
-    store.run(f"import --from {etcd.address} --from-prefix /old --prefix /new/")
+    assert "1 left out" in store.run(f"import --source-endpoints {etcd.address} --prefix /old/")
+    store.run(f"import --source-endpoints {etcd.address} --source-prefix /old --prefix /new/")
     assert store.raw() == {b"/old/a": b"\xff", b"/new/a": b"\xff"}
     write_files(".", {"dump.json": etcd.ctl("get", "--prefix", "/old/", "-w", "json")})
     store.run("diff dump.json --prefix /old/ --prune")
@@ -316,7 +317,7 @@ def test_an_export_reads_back(store: StoreUnderTest, format: str) -> None:
     expected = store.raw()
     revision = store.client.put("/e/leased", "1", lease=store.client.grant(600).id).revision
     store.client.delete("/e/", prefix=True)
-    assert "1 left out" in store.run(f"export --prefix /e/ --format {format} --rev {revision} -o x")
+    assert "1 left out" in store.run(f"export --prefix /e/ --format {format} --at {revision} -o x")
     store.run(f"import x --prefix /e/ --format {format}")
     assert store.raw() == expected and not mode("x") & 0o077
 

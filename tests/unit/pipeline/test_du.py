@@ -48,7 +48,7 @@ def test_a_store_and_its_snapshot(store: StoreUnderTest) -> None:
     store.put({"/s/big": "x" * 1000, "/s/old/b": "1", "/s/deleted/k": "x" * 50})
     store.client.delete("/s/deleted/k")
 
-    found = du(store, "/s")
+    found = du(store, "--prefix /s")
     assert (found["revision"], found["compacted"]) == (store.revision, compacted)
     assert sizes([found["total"]]) == [("/s/", 4, 1044, 167, 9)]
     assert sizes(found["folders"]) == [
@@ -57,7 +57,7 @@ def test_a_store_and_its_snapshot(store: StoreUnderTest) -> None:
     assert sizes(found["largest"])[0] == ("/s/big", 1, 1006, 0, 1)
     assert [row["key"] for row in found["most_written"]] == ["/s/hot/x/counter", "/s/deleted/k"]
     store.run("snapshot save s.db")
-    assert du(store, "/s --snapshot s.db") == found
+    assert du(store, "--prefix /s --snapshot s.db") == found
     assert du(store, "--snapshot s.db") == du(store, "")
 
 
@@ -72,7 +72,7 @@ def test_the_compacted_revision_is_counted_once(store: StoreUnderTest) -> None:
 def test_text_and_progress(store: StoreUnderTest) -> None:
     compact(store)
     store.put({"/t/a/1": "x" * 2000, b"/t/\x1b[2J\xff/\n": "", "/t/c/" + "k" * 500: ""})
-    printed = store.run("du /t/ --limit 2 --top 1 --progress")
+    printed = store.run("du --prefix /t/ --limit 2 --top 1 --progress")
     assert "reading history" in printed
     assert printed[printed.index("       KEYS"):].splitlines()[:7] == [
         "       KEYS     LIVE  HISTORY      WRITES  FOLDER",
@@ -82,11 +82,11 @@ def test_text_and_progress(store: StoreUnderTest) -> None:
         "                                           ... and 1 more; --limit 0 lists all",
         "",
         "       KEYS     LIVE  HISTORY      WRITES  LARGEST"]
-    printed = store.run("du /t/")
+    printed = store.run("du --prefix /t/")
     assert "/t/\\x1b[2J\\xff/\\n\n" in printed and "k" * 195 + "...\n" in printed
     Path("broken.db").write_bytes(b"x" * 9000)
     assert "not an etcd database" in store.run("du --snapshot broken.db", 1)
-    assert "use --snapshot" in store.run("du broken.db")
+    assert "--snapshot FILE" in store.run("du broken.db", 128)
 
 
 def test_during_nospace_and_for_a_limited_user(store: StoreUnderTest) -> None:
@@ -101,7 +101,8 @@ def test_during_nospace_and_for_a_limited_user(store: StoreUnderTest) -> None:
     try:
         assert "space exceeded" in store.run("put a b", 1)
         store.run("auth enable")
-        assert sizes([du(store, "/mine/ --user ann:a")["total"]]) == [("/mine/", 1, 8, 8, 1)]
+        total = du(store, "--prefix /mine/ --user ann:a")["total"]
+        assert sizes([total]) == [("/mine/", 1, 8, 8, 1)]
         assert "name a folder that you may read" in store.run("du --user ann:a", 1)
     finally:
         for line in ("auth disable --user root:r", "alarm disarm", "user delete root",

@@ -37,7 +37,7 @@ WRITES = {      # the command, its first key, and how many changes it makes
     "adds": ("import adds.env --prefix /p/", "/p/A", 2),
     "deletes": ("import deletes.env --prefix /p/ --prune --max-deletes 9", "/p/a", 3),
     "batches": ("import mixed.env --prefix /p/ --prune --max-deletes 9 --no-atomic", "/p/a", 4),
-    "rollback": ("rollback --prefix /p/ --to {before} --max-deletes 9", "/p/a", 4),
+    "rollback": ("rollback --prefix /p/ --at {before} --max-deletes 9", "/p/a", 4),
     "revert": ("revert {before}-{now} --prefix /p/", "/p/a", 4),
 }
 OTHERS: dict[str, Callable[[Client, str], object]] = {

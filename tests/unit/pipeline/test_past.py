@@ -141,7 +141,7 @@ def test_who_changed_it_when_and_why(
             f"/shop/vat      revision 3  {vat}  {LOCAL}\n")
         assert "permission denied" in store.run("blame", 1)
         assert "before the oldest history" in store.run("get /shop/db/pool --at 2h", 1)
-        store.run(f"rollback --prefix /shop/ --to {format_iso(early)}")
+        store.run(f"rollback --prefix /shop/ --at {format_iso(early)}")
         assert store.contents() == {"/shop/db/pool": "10"}
         root.compact(root.put("other").revision)
         assert re.fullmatch("/shop/db/pool  revision 5  .* UTC  alice\n",
@@ -160,7 +160,8 @@ def test_commands_take_a_time(store: StoreUnderTest) -> None:
     assert "~ /t/a\n+ /t/b\n1 to add" in store.run(f"diff --prefix /t --at {first}", 1)
     write_files(".", {"1.env": "a=1"})
     store.run(f"diff 1.env --prefix /t --prune --at {first}")
-    store.run(f"diff --from {store.url} --from-at {first} --prefix /t --prune --at {last - 2}")
+    store.run(f"diff --source-endpoints {store.url} --source-at {first} "
+              f"--prefix /t --prune --at {last - 2}")
     for flags, ages in {f"--since {second}": [0, 1], f"--since {second} --until {second}": [1],
                         f"--until {second} --since {first} --limit 1": [1],
                         f"--since {last}": [0]}.items():
@@ -168,13 +169,14 @@ def test_commands_take_a_time(store: StoreUnderTest) -> None:
     assert json.loads(store.run(f"blame --prefix /t --at {second} -w json")) == {"keys": [{
         "key": "/t/a", "revision": last - 1, "time": second, "author": "127.0.0.1",
         "author_kind": "address", "message": None}]}
-    for flag in ("--from-at", "--from-prefix"):
-        assert "needs --from" in store.run(f"diff --prefix /t --at {first} {flag} {second}", 2)
-    assert "swap" in store.run(f"history --since {third} --until {first}", 1)
+    for flag in ("--source-at", "--source-prefix"):
+        printed = store.run(f"diff --prefix /t --at {first} {flag} {second}", 128)
+        assert "needs --source-endpoints" in printed
+    assert "swap" in store.run(f"history --since {third} --until {first}", 128)
 
     store.client.compact(last - 1)
     for command in ("get /t/a --at", "export --at", "blame --at", "history --until",
-                    "rollback --prefix /t --to"):
+                    "rollback --prefix /t --at"):
         assert "before the oldest history" in store.refused(f"{command} {first}")
     assert "before the oldest history" in store.run(f"diff --at {first}", 2)
     assert "nothing is left" in store.run(f"history --until {last - 2}", 1)
@@ -190,8 +192,8 @@ def test_a_rollback_to_a_time_names_its_revision(store: StoreUnderTest) -> None:
     note = f"Note: {good} means revision {store.revision}\n"
     write(store.client, "/r/a", "bad")
     for flags in ("--dry-run", "-w json"):
-        assert store.run(f"rollback --prefix /r --to {good} {flags}").startswith(note)
-    assert "Note" not in store.run(f"rollback --prefix /r --to {store.revision}")
+        assert store.run(f"rollback --prefix /r --at {good} {flags}").startswith(note)
+    assert "Note" not in store.run(f"rollback --prefix /r --at {store.revision}")
 
 
 @on_one_store
@@ -199,11 +201,11 @@ def test_a_time_pasted_from_history_is_explained(store: StoreUnderTest) -> None:
     first = write(store.client, "/p/a", "1")
     pasted, note = format_time(first + timedelta(seconds=1)), "is the start of that second"
     for command in ("get /p/a --at", "export --at", "blame --at", "history --until",
-                    "rollback --prefix /p --to"):
+                    "rollback --prefix /p --at"):
         assert note in store.run(f"{command} '{pasted}'")
         assert note not in store.run(f"{command} {format_iso(first)}")
     assert note not in store.run(f"history --since '{pasted}'")
-    assert "in quotes" in store.refused(f"rollback --prefix /p --to {pasted}")
+    assert "in quotes" in store.refused(f"rollback --prefix /p --at {pasted}", 128)
 
 
 @on_one_store
@@ -214,22 +216,22 @@ def test_a_key_is_not_taken_for_an_unchanged_folder(store: StoreUnderTest) -> No
     for command in ("history", "blame"):
         assert "for a folder, use --prefix" in store.run(f"{command} /f/")
         assert "for one key, leave out --prefix" in store.run(f"{command} --prefix /f/a")
-    assert "no key under /f/a/" in store.run(f"rollback --prefix /f/a --to {before}")
-    assert "no key under" not in store.run(f"rollback --prefix /f --to {store.revision}")
+    assert "no key under /f/a/" in store.refused(f"rollback --prefix /f/a --at {before}")
+    store.run(f"rollback --prefix /none/ --at {before} --allow-empty")
+    assert "no key under" not in store.run(f"rollback --prefix /f --at {store.revision}")
 
 
 @on_one_store
 @pytest.mark.parametrize(("command", "text"), [
-    ("rollback --prefix /t --to 2027-01-05T12:00", "must have a time zone"),
-    ("rollback --prefix /t --to ''", "must be a revision, a time"),
-    ("rollback --prefix /t --to 20270105", "revision 20270105 does not exist"),
+    ("rollback --prefix /t --at 2027-01-05T12:00", "must have a time zone"),
+    ("rollback --prefix /t --at ''", "must be a revision, a time"),
     ("export --at -1", "revisions start at 1"),
     ("history --since -1", "revisions start at 1"),
     (f"import - -m {'ä' * 513}", "at most 1,024 bytes"),
     ("import - -m \udcff", "UTF-8"),
-], ids=range(7))
+], ids=range(6))
 def test_mistakes(store: StoreUnderTest, command: str, text: str) -> None:
-    assert text in store.refused(command, stdin='{"key": "a", "value": "1"}')
+    assert text in store.refused(command, 128, stdin='{"key": "a", "value": "1"}')
 
 
 @on_kvnode
@@ -245,7 +247,7 @@ def test_every_revision_of_a_change_gets_its_message(
     assert "not stored" not in printed
     store.run(f"revert {start + 1}-{start + 3} -m 'with a lease'")
     assert store.client.range("/m/a").kvs[0].lease == lease
-    store.run(f"rollback --prefix /m --to {start + 3} --message back")
+    store.run(f"rollback --prefix /m --at {start + 3} --message back")
     assert [one["message"] for one in listed(store, f"--since {start}")] == [
         "back", "with a lease", "split", "split", "split", None]
     plan = pipeline.plan(store.client, {"new": "1"})
@@ -295,7 +297,7 @@ def test_on_etcd_all_is_unknown(store: StoreUnderTest) -> None:
     assert (one["time"], one["author"], one["author_kind"]) == (None, None, "unknown")
     assert "1 left out because the time" in store.run("history --prefix /e --author a")
     for command in ("get /e/a --at", "get /e/a --stream --at", "export --at", "history --since",
-                    "blame --at", "rollback --prefix /e --to"):
+                    "blame --at", "rollback --prefix /e --at"):
         assert "times of revisions are unknown" in store.refused(f"{command} 0s")
     assert "Warning" not in store.run(f"revert {store.revision}")
 

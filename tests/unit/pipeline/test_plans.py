@@ -96,7 +96,8 @@ def test_a_store_that_loses_its_leader_is_not_a_short_source(
     store.put({f"/p/{number}": "1" for number in range(3)})
     monkeypatch.setattr(pages, "_FIRST_LIMIT", 1)
     monkeypatch.setattr(Client, "range", lose_leader)
-    printed = store.refused(f"import --from {store.url} --from-prefix /p/ --prefix /q/ --prune")
+    printed = store.refused(
+        f"import --source-endpoints {store.url} --source-prefix /p/ --prefix /q/ --prune")
     assert "no leader" in printed
 
 

@@ -36,7 +36,7 @@ def run_all_commands(
     assert "0 to add, 1 to change, 1 to delete" in store.run(f"diff {source} {target}", 1)
     store.run(f"import {source} {target} --if-revision {revision}")
     assert "1 to add, 1 to change, 0 to delete" in store.run(f"diff export.jsonl {target}", 1)
-    store.run(f"rollback --prefix {prefix} --to {revision}")
+    store.run(f"rollback --prefix {prefix} --at {revision}")
     store.run(f"diff export.jsonl {target}")
     assert store.contents() == imported and store.revision == revision + 2
     return imported

@@ -131,6 +131,6 @@ def test_output_is_split_into_lines() -> None:
 def test_refused_command_lines(
     arguments: str, message: str, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    assert run_command(["dev", "--data-dir", str(tmp_path / "x"), *arguments.split()]) == 1
+    assert run_command(["dev", "--data-dir", str(tmp_path / "x"), *arguments.split()]) == 128
     assert message in capsys.readouterr().err
     assert not (tmp_path / "x").exists()

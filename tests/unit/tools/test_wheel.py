@@ -31,8 +31,9 @@ COMMANDS = {
     "": ["put a 1", "get a -w json", "lock a -- ls", "member list", "endpoint status",
          "snapshot save saved.db", "exec --prefix /none/ --allow-empty -- ls", "version"],
     "backup": [
-        "backup --to plain", "backup list --from plain", "backup restore --from plain --data-dir r",
-        "backup verify --from archive --against $KVNODE_ENDPOINTS",
+        "backup --archive plain", "backup list --archive plain",
+        "backup restore --archive plain --data-dir r",
+        "backup verify --archive archive --against $KVNODE_ENDPOINTS",
         "history --archive archive --prefix /shop/", "export --archive archive --prefix /shop/"],
     "bench": [BENCH],
     "import": [
@@ -47,7 +48,7 @@ COMMANDS = {
 """What must work with only this extra."""
 NEED_AN_EXTRA = {
     "serve": "server", "completion bash": "server", "snapshot status saved.db": "server",
-    "config show --config-file examples/shop/web.yml": "server", "backup --to plain": "backup",
+    "config show --config-file examples/shop/web.yml": "server", "backup --archive plain": "backup",
     BENCH: "bench", "du": "import", "ui": "ui", COMMANDS["render"][0]: "render"}
 
 
@@ -154,7 +155,8 @@ def test_each_extra_is_enough_for_its_commands(dist: Path, tmp_path: Path, extra
         installed.env["KVNODE_ENDPOINTS"] = node.address
         installed.check("kvnode", "put", "/shop/a", "1")
         if extra == "backup":
-            with installed.start("is verified", "backup", "--follow", f"--to={tmp_path}/archive"):
+            with installed.start("is verified", "backup", "--follow",
+                                 f"--archive={tmp_path}/archive"):
                 pass
         for command in COMMANDS[extra]:
             installed.check("bash", "-c", f"kvnode {command}")

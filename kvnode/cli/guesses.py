@@ -1,0 +1,89 @@
+"""Names the right form of a command line that a user has guessed. Callers: flags, cli/pipeline.
+
+A guess never works as an alias, because one concept has one name. docs/flags.md lists the names.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+
+from kvnode.base.suggestions import suggest
+
+_POINT_IN_TIME = "rev revision at time timestamp date when as-of before to-rev to-revision"
+_GUESSES = {
+    _POINT_IN_TIME: "rev at until",
+    "since after start": "since rev at",
+    "until end": "until at",
+    "to target dest destination": "until output data-dir at archive",
+    "from source src": "source-endpoints source-data-dir since archive from-key rev",
+    "repo repository bucket backup location": "archive",
+    "folder dir path namespace recursive r": "prefix data-dir archive",
+    "retain retention keep-for keep-within max-age": "keep",
+    "keep": "keep-keys",
+    "watch continuous daemon": "follow",
+    "interval period schedule": "every",
+    "n count last max-count tail": "limit keep-last",
+    "format output o json": "format write-out",
+    "out out-file": "output save",
+    "msg comment reason": "message",
+    "delete sync": "prune",
+    "preview noop": "dry-run",
+    "by who": "author",
+    "values": "show-values",
+    "recipient encrypt": "encrypt-to",
+    "host server url address": "endpoints",
+    "timeout": "command-timeout",
+    "nodes members replicas": "nodes kubernetes-nodes",
+    "put-rate": "rate",
+    "put-total": "total",
+}
+MEANINGS = {guess: meant.split() for words, meant in _GUESSES.items() for guess in words.split()}
+"""What people call a flag, and the flags that they may mean, the likeliest first."""
+
+REVERT_OR_ROLLBACK = ("`kvnode revert REVISION` undoes one revision from `kvnode history`; "
+                      "`kvnode rollback --prefix PREFIX --at WHEN` returns to a revision or a time")
+_OTHER_FORMS = (
+    ("revert", f"{_POINT_IN_TIME} to since until", REVERT_OR_ROLLBACK),
+    ("import", "to target dest destination", "--endpoints names the store, and --prefix the keys"),
+    ("diff", "to until", "--at WHEN is the older side; the newer side is the files, the store as "
+     "it is now, or --source-endpoints URLS --source-at WHEN"),
+    ("backup restore", "to", "--at WHEN says what to restore, and --data-dir DIR where"),
+    ("backup restore", "history", "name the history first: `kvnode backup restore NAME`"),
+    ("history", "follow watch f", "`kvnode watch --prefix PREFIX` prints changes as they happen"),
+    ("get", "archive", "`kvnode export --archive PLACE --prefix PREFIX` reads an archive"),
+    ("blame", "archive", "`kvnode history KEY --archive PLACE` reads an archive"),
+)
+"""A command, the guesses that none of its flags replaces, and what to type instead."""
+
+_FOR_AN_ARGUMENT = {
+    "du": "use --prefix PREFIX, or --snapshot FILE",
+    "export": "use --prefix PREFIX and --output PATH",
+    "rollback": "use --prefix PREFIX and --at WHEN",
+    "backup list": "use --archive PLACE",
+    "migrate": "use --source-data-dir OLD --data-dir NEW",
+    "status": "use --endpoints URLS",
+}
+
+
+def other_form(command: str, typed: str) -> str:
+    """Returns what to type if no other flag replaces the flag `typed` (without dashes), or ""."""
+    for name, guesses, advice in _OTHER_FORMS:
+        if name == command and typed in guesses.split():
+            return advice
+    return ""
+
+
+def suggest_flag(typed: str, known: Collection[str]) -> str:
+    """Returns "; did you mean --X?", or "". All names are without their dashes."""
+    if typed.startswith("from-"):
+        concept = typed.removeprefix("from-")
+        meanings = [f"source-{name}" for name in (concept, *MEANINGS.get(concept, ()))]
+    else:
+        meanings = MEANINGS.get(typed, [])
+    meant = next((name for name in meanings if name in known), typed)
+    return suggest(meant, known, "--{}")
+
+
+def flags_for_argument(command: str) -> str:
+    """Returns the hint for a command that got an argument, but takes only flags."""
+    return _FOR_AN_ARGUMENT.get(command, f"`kvnode {command} --help` lists them")

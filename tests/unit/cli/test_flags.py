@@ -1,0 +1,212 @@
+"""Holds kvnode's own commands to the concepts and the rules in docs/flags.md. It needs no node."""
+
+from __future__ import annotations
+
+import re
+import shlex
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from kvnode.cli.fault import EXIT_ARGS, Fault
+from kvnode.cli.flags import Command, Flag, by_spelling, is_own
+from kvnode.cli.guesses import MEANINGS
+from kvnode.cli.main import COMMANDS, load
+from kvnode.cli.session import GLOBAL
+from tests.support.commands import Run
+from tests.support.paths import ROOT
+
+
+def all_commands() -> Iterator[tuple[str, Command]]:
+    for name in COMMANDS:
+        found = load(name)
+        for word, command in ({"": found} if isinstance(found, Command) else found).items():
+            yield f"{name} {word}".strip(), command
+
+
+ALL = dict(all_commands())
+OWN = {name: command for name, command in ALL.items() if is_own(name)}
+OWN_FLAGS = {flag.spellings[-1]: flag for command in OWN.values() for flag in command.flags}
+ROWS = re.findall(r"^\| (.+) \| `(-[^`]+)` \| ([a-z, -]+) \|$",
+                  (ROOT / "docs" / "flags.md").read_text(), re.MULTILINE)
+"""The concept, the flag and the commands of each row. They are written by hand, on purpose."""
+
+
+@pytest.fixture(autouse=True)
+def nothing_to_damage(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setenv("XDG_CONFIG_HOME", str(tmp_path))
+    monkeypatch.setenv("KVNODE_ENDPOINTS", "127.0.0.1:1")
+
+
+# --- the table ------------------------------------------------------------------------------------
+
+
+def as_in_the_table(flag: Flag) -> str:
+    form = f"{', '.join(flag.spellings)} {flag.metavar}".strip()
+    return f"{form}..." if flag.repeats else form
+
+
+def test_the_commands_have_exactly_the_flags_of_the_table() -> None:
+    listed = {(name, flag) for _, flag, names in ROWS for name in names.split(", ")}
+    assert listed == {(name, as_in_the_table(flag)) for name in OWN for flag in OWN[name].flags}
+
+
+def test_a_concept_has_one_name() -> None:
+    concepts = [concept for concept, _, _ in ROWS]
+    assert [one for one in concepts if concepts.count(one) > 1] == []
+    assert [flag for _, flag, _ in ROWS if flag.count("--") > 1] == []
+
+
+def test_no_flag_is_a_known_synonym_of_another() -> None:
+    """This finds a new --revision or --to, however its row describes it."""
+    with_own_concept = {"at", "since", "until", "keep", "timeout", "format", "output", "nodes",
+                        "target"}
+    assert {guess for guess in MEANINGS if f"--{guess}" in OWN_FLAGS} == with_own_concept
+
+
+def test_a_name_has_one_meaning() -> None:
+    names = [name for _, flag, _ in ROWS for name in re.findall(r"-[a-z-]+", flag)]
+    assert [name for name in names if names.count(name) > 1] == []
+    assert set(names) & by_spelling(GLOBAL).keys() == {"-w", "--write-out"}
+
+
+def test_only_prefix_is_a_switch_in_etcdctl_and_has_a_value_here() -> None:
+    differing = {name for command in ALL.values()
+                 for name, flag in by_spelling(command.flags).items()
+                 if name in OWN_FLAGS and bool(flag.metavar) != bool(OWN_FLAGS[name].metavar)}
+    assert differing == {"--prefix"}
+
+
+def test_a_flag_for_the_source_is_named_after_that_for_the_target() -> None:
+    flags = OWN_FLAGS | by_spelling(GLOBAL)
+    for name, flag in flags.items():
+        assert flag.metavar == flags[name.replace("--source-", "--")].metavar
+
+
+def test_documents_and_hints_use_flags_that_exist() -> None:
+    names = "|".join(sorted(OWN, key=len, reverse=True))
+    wrong = []
+    for pattern in "*.md", "docs/**/*.md", "kvnode/**/*.py", "examples/*.py", "deploy/**/*.y*ml":
+        for path in ROOT.glob(pattern):
+            for name, rest in re.findall(rf"kvnode ({names})( [^`|\n]*)", path.read_text()):
+                known = {"--help", *by_spelling([*OWN[name].flags, *OWN[name].shared])}
+                used = re.findall(r"--[a-z-]+", rest.partition(" -- ")[0])
+                wrong += [(path.name, name, flag) for flag in used if flag not in known]
+    assert wrong == []
+
+
+# --- the rules ------------------------------------------------------------------------------------
+
+
+def with_a_value(flag: Flag) -> str:
+    value = {"DURATION": "1s", "HOST:PORT": "h:1"}.get(flag.metavar, "1")
+    return f"{flag.spellings[-1]}={flag.choices[0] if flag.choices else value}"
+
+
+@pytest.mark.parametrize("name", OWN)
+def test_only_a_list_may_be_given_twice(name: str) -> None:
+    command = OWN[name]
+    for flag in *command.flags, *command.shared:
+        twice = [with_a_value(flag)] * 2
+        if flag.repeats:
+            assert getattr(command.parse(name, twice), flag.name) == "1,1"
+        else:
+            with pytest.raises(Fault, match=f"{flag.spellings[-1]} is given twice"):
+                command.parse(name, twice)
+
+
+@pytest.mark.parametrize("name", OWN)
+def test_wrong_flags_have_one_status(bare: Run, name: str) -> None:
+    wrong = ["--no-such-flag", "-Z"]
+    for spelling, flag in by_spelling(OWN[name].flags).items():
+        wrong.append(spelling if flag.metavar else f"{spelling}=maybe")
+    if not OWN[name].usage:
+        wrong.append("argument")
+    assert [word for word in wrong if bare(*name.split(), word).status != EXIT_ARGS] == []
+
+
+def test_a_value_that_looks_like_a_flag_can_be_attached() -> None:
+    assert OWN["import"].parse("import", ["-m=--dry-run"]).message == "--dry-run"
+    assert OWN["import"].parse("import", ["-m", "- a list"]).message == "- a list"
+
+
+def test_etcdctl_commands_keep_their_rules(bare: Run) -> None:
+    args = ALL["get"].parse("get", ["--limit=1", "--limit=2", "--order", "--prefix"])
+    assert (args.limit, args.order) == (2, "--prefix")
+    statuses = {"get a --typo": 1, "get a --limit": 1, "get a -w yaml": 4, "get": 128,
+                "lease typo": 1, "typo": 1, "help typo": 1}
+    assert {line: bare(*line.split()).status for line in statuses} == statuses
+
+
+@pytest.mark.parametrize(("typed", "advice"), [
+    ("history /shop/ --prefix", "`kvnode history --prefix PREFIX`"),
+    ("history /shop/ --prefix --limit=3", "`kvnode history --prefix PREFIX`"),
+    ("history --at 5m", "mean --until?"),
+    ("history --from 5m", "mean --since?"),
+    ("history -n 5", "mean --limit?"),
+    ("history --json", "mean --write-out?"),
+    ("history --follow", "`kvnode watch"),
+    ("history -w yaml", "use -w"),
+    ("history a --prefix b", "not both"),
+    ("history --since 5 --until 3", "swap"),
+    ("du /shop/", "use --prefix"),
+    ("rollback --to 3", "mean --at?"),
+    ("rollback 3", "--at WHEN"),
+    ("rollback --at 3", "needs a --prefix"),
+    ("revert --to 3", "`kvnode rollback --prefix PREFIX --at WHEN`"),
+    ("revert 5m", "`kvnode rollback --prefix PREFIX --at WHEN`"),
+    ("revert --rev 3", "`kvnode revert REVISION`"),
+    ("diff --since 5m", "mean --at?"),
+    ("diff - --prune", "needs a --prefix"),
+    ("diff - --format manifests", "unknown format"),
+    ("diff - --documents all --documents 1", "such as 1,3"),
+    ("diff - --exclude '[a]'", "only wildcard"),
+    ("blame --rev 3", "mean --at?"),
+    ("export --to a.yml", "mean --output?"),
+    ("export --format csv", "use --format"),
+    ("import --from h:1", "mean --source-endpoints?"),
+    ("import --from-key a", "mean --source-key?"),
+    ("import --from-revision 3", "mean --source-at?"),
+    ("import - -m --dry-run", "needs an argument: -m"),
+    ("import - -m a --message b", "--message is given twice"),
+    ("exec --prefix /base/ --prefix /shop/ -- false", "--prefix is given twice"),
+    ("render a b --watch", "mean --follow?"),
+    ("register a h:1 --interval 1s", "mean --every?"),
+    ("backup folder", "--archive PLACE"),
+    ("backup --to folder", "mean --archive?"),
+    ("backup --archive ftp://h/a", "s3://bucket"),
+    ("backup --keep 30", "use --keep-last"),
+    ("backup --keep 30d", "needs --follow"),
+    ("backup --follow --keep-last 3", "use --keep 30d"),
+    ("backup --every 6h", "use cron"),
+    ("backup restore --from folder", "mean --archive?"),
+    ("backup restore --revision 3", "mean --at?"),
+    ("backup restore folder", "add --archive"),
+    ("migrate --from old", "mean --source-data-dir?"),
+    ("verify --data-dir a", "`kvnode verify [FLAGS] DATA-DIR`"),
+    ("bench --keep", "mean --keep-keys?"),
+    ("bench --nodes 5", "mean --kubernetes-nodes?"),
+    ("conformance --case typo", "--list"),
+    ("conformance --timeout 5", "such as"),
+    ("upgrade --finish", "status or finish"),
+    ("upgrade status --consistency x", "use l"),
+    ("context ls", "mean list?"),
+])
+def test_a_wrong_guess_gets_the_right_form(bare: Run, typed: str, advice: str) -> None:
+    done = bare(*shlex.split(typed))
+    assert done.status == EXIT_ARGS and advice in done.err
+
+
+@pytest.mark.parametrize(("typed", "status", "advice"), [
+    ("get --prefix=/shop/", 1, "`kvnode get --prefix /shop/`"),
+    ("get a --revision 3", 1, "mean --rev?"),
+    ("del a --recursive", 1, "mean --prefix?"),
+    ("watch a --since 5m", 1, "mean --rev?"),
+    ("snapshot restore a --at 5m", 128, "`kvnode backup restore"),
+    ("diff shop/", 2, "--prefix PREFIX"),
+])
+def test_guesses_with_other_statuses(bare: Run, typed: str, status: int, advice: str) -> None:
+    done = bare(*typed.split())
+    assert done.status == status and advice in done.err
