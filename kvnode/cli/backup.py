@@ -301,8 +301,8 @@ def restore(args: Args) -> None:
     kvnode backup restore --archive s3://bucket/folder --data-dir /var/lib/kvnode --at 81234
     kvnode backup restore --archive s3://bucket/folder --data-dir DIR --at 2027-01-05T14:03:00Z
 
-    To restore several members, run it on one machine. On the others, give the NAME and --at
-    that it prints. All need the same --initial-cluster.
+    To restore several members, run it on one machine. On the others, give the NAME that it
+    prints, and its revision as --at. All need the same --initial-cluster.
     """
     from kvnode.backup.choosing import choose
 

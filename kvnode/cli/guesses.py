@@ -23,8 +23,8 @@ _GUESSES = {
     "watch continuous daemon": "follow",
     "interval period schedule": "every",
     "n count last max-count tail": "limit keep-last",
-    "format output o json": "format write-out",
-    "out out-file": "output save",
+    "format json": "write-out",
+    "output o out out-file": "output save write-out",
     "msg comment reason": "message",
     "delete sync": "prune",
     "preview noop": "dry-run",
@@ -45,6 +45,8 @@ REVERT_OR_ROLLBACK = ("`kvnode revert REVISION` undoes one revision from `kvnode
 _OTHER_FORMS = (
     ("revert", f"{_POINT_IN_TIME} to since until", REVERT_OR_ROLLBACK),
     ("import", "to target dest destination", "--endpoints names the store, and --prefix the keys"),
+    ("import", "yes y force f", "it never asks; a refusal names the flag that allows the change"),
+    ("export", "json yaml env", "choose with --format, as in --format json"),
     ("diff", "to until", "--at WHEN is the older side; the newer side is the files, the store as "
      "it is now, or --source-endpoints URLS --source-at WHEN"),
     ("backup restore", "to", "--at WHEN says what to restore, and --data-dir DIR where"),

@@ -35,6 +35,12 @@ DOWN = "--endpoints 127.0.0.1:1 --command-timeout 20ms"
 OUT = Path("out")
 
 
+def render_with(flags: str) -> str:
+    """Returns RENDER with more flags. A --prefix among them replaces its own."""
+    start = RENDER.partition(" --prefix")[0] if "--prefix" in flags else RENDER
+    return f"{start} {flags}"
+
+
 @pytest.fixture(autouse=True)
 def template(store: StoreUnderTest) -> None:
     Path("in.j2").write_text('a={{ key("a") }}\n')
@@ -96,7 +102,7 @@ def test_a_failure_leaves_the_file_and_names_its_cause(
 ) -> None:
     Path("in.j2").write_text(text)
     OUT.write_text("old")
-    assert cause in store.run(f"{RENDER} --reload 'touch reloaded' {flags}", 1)
+    assert cause in store.run(render_with(f"--reload 'touch reloaded' {flags}"), 1)
     assert (OUT.read_text(), sorted(os.listdir())) == ("old", ["in.j2", "out"])
 
 
@@ -367,7 +373,7 @@ def test_a_cache_that_must_not_be_used(
     store.run(f"{RENDER} --cache cache")
     spoil(Path("cache"))
     monkeypatch.setenv("KVNODE_ENDPOINTS", "127.0.0.1:1")
-    said = store.run(f"{RENDER} --cache cache --command-timeout 20ms {flags}", 1)
+    said = store.run(render_with(f"--cache cache --command-timeout 20ms {flags}"), 1)
     assert cause in said and "no response" in said
 
 

@@ -187,7 +187,7 @@ def test_skipped_records_leave_no_file_in_the_source(store: StoreUnderTest) -> N
                                    "c --override --save-previous c/old.jsonl"])
 def test_the_saved_copy_never_becomes_the_source(store: StoreUnderTest, paths: str) -> None:
     write_files("c", {"a.jsonl": '{"key":"a","value":"new"}'})
-    assert "outside the source" in store.refused(f"import {paths} --prefix /p/")
+    assert "outside the source" in store.refused(f"import {paths} --prefix /p/", 128)
     assert os.listdir("c") == ["a.jsonl"] and "new" in Path("c/a.jsonl").read_text()
 
 
