@@ -12,12 +12,11 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import Literal
 
 import msgspec
 
 from kvnode.base.limits import PIPELINE_RUN_BYTES
-from kvnode.pipeline.errors import PipelineError, Problem, SourceError, place
+from kvnode.pipeline.errors import OptionError, Problem, SourceError, place
 from kvnode.pipeline.formats.tree import DocumentError, Entry, Layers, Map
 from kvnode.pipeline.keys import key_below, printable
 from kvnode.pipeline.progress import Progress, no_progress
@@ -58,8 +57,8 @@ class Contents:
     def check_outside(self, path: str | os.PathLike[str], flag: str) -> None:
         """Raises PipelineError if the next run would read the output file `path` as its source."""
         if any(map(Path(path).resolve().is_relative_to, self.paths)):
-            raise PipelineError(f"the next run could read {path} as a part of the source; "
-                                f"give {flag} a path outside the source")
+            raise OptionError(f"the next run could read {path} as a part of the source; "
+                              f"give {flag} a path outside the source")
 
 
 class Collector:
@@ -77,8 +76,7 @@ class Collector:
         self.file_names: list[str] = []
         self.file = -1              # the number of the file that records and problems belong to
         self.layers = Layers()      # all documents, if they are to be merged or checked
-        self.kinds: dict[int, Literal["tree", "json"]] = {}
-        """The files that are in `layers`, and those whose values are JSON."""
+        self.layered_files: set[int] = set()    # the numbers of the files in `layers`
         self._progress = progress
         self._skip_invalid = skip_invalid
         self._record_bytes_max = record_bytes_max
@@ -116,7 +114,7 @@ class Collector:
     def add_layer(self, layer: Map) -> None:
         """Adds the tree of the current file to `layers`, if they are needed."""
         if self._keeps_layers:
-            self.kinds[self.file] = "tree"
+            self.layered_files.add(self.file)
             self.layers.add(layer)
 
     def add(self, name: bytes, value: bytes, line: int = 0, column: int = 0) -> None:
