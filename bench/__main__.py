@@ -2,7 +2,7 @@
 
     make bench                                        the README's groups
     make bench-large                                  the others
-    make bench ARGS="puts reads --seconds 5"          some groups, in short turns
+    make bench ARGS="puts reads --seconds 5"          some groups, in short measurements
     make bench ARGS="--against HEAD~3"                compares two builds of kvnode
     make bench-publish                                puts the full-size rows into the documents
 """
@@ -59,7 +59,7 @@ def main() -> None:
     parser.add_argument("groups", nargs="*", help=", ".join(GROUPS))
     parser.add_argument("--large", action="store_true", help="run the other groups by default")
     parser.add_argument("--keys", type=int, default=FULL_KEYS)
-    parser.add_argument("--seconds", type=float, default=10.0, help="the length of a turn")
+    parser.add_argument("--seconds", type=float, default=10.0, help="the length of a measurement")
     parser.add_argument("--rounds", type=int, default=3)
     parser.add_argument("--dir", type=Path, default=ROOT / "build", help="for the servers' data")
     parser.add_argument("--node-flag", action="append", default=[], help="for kvnode serve")

@@ -22,7 +22,7 @@ from bench.cleaning import Figure, print_figures
 from bench.rows import Options
 from bench.servers import Metered, Side, running
 from kvnode.backup.archive import Archive
-from kvnode.backup.changes import ROOT, last_file, list_histories
+from kvnode.backup.changes import ROOT, last_file, list_timelines
 from kvnode.backup.periods import list_periods
 from kvnode.backup.storage import Folder
 from kvnode.loadgen.workload import build_workload
@@ -55,9 +55,9 @@ def _catch_up(side: Side, archive: Archive) -> None:
 
 def _worst_loss(archive: Archive, seconds: float) -> float:
     """Returns the most seconds of writes that a kill of everything would have lost meanwhile."""
-    (history,), until, worst = list_histories(archive.storage), time.time() + seconds, 0.0
+    (timeline,), until, worst = list_timelines(archive.storage), time.time() + seconds, 0.0
     while (now := time.time()) < until:
-        tail = last_file(archive.storage, history)
+        tail = last_file(archive.storage, timeline)
         assert tail
         worst = max(worst, now - tail.end_ms / 1000)
         time.sleep(0.05)
@@ -107,10 +107,10 @@ def pace(options: Options, scale: float) -> Iterator[Figure]:
 
 
 def cpu(options: Options, scale: float) -> Iterator[Figure]:
-    """The node's CPU per put with one ordinary watch and with an archiver, in alternating turns."""
+    """The node's CPU per put with one ordinary watch and with an archiver, measured alternately."""
     def cost(**fields: Any) -> float:
-        turn = _load(side, PUTS, rate=5000, duration=6 * scale, **fields)
-        return turn.cpu_seconds / turn.revisions * 1e6
+        measurement = _load(side, PUTS, rate=5000, duration=6 * scale, **fields)
+        return measurement.cpu_seconds / measurement.revisions * 1e6
 
     watched, archived = [], []
     with running(options, "kvnode") as side:

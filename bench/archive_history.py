@@ -20,7 +20,7 @@ from pyrage import x25519
 
 from kvnode import Client
 from kvnode.backup.archive import Archive
-from kvnode.backup.encryption import Keys
+from kvnode.backup.encryption import AgeKeys
 from kvnode.backup.storage import Folder
 from kvnode.proto import kv_pb2
 from tests.support.node import CLI, Node
@@ -35,7 +35,7 @@ def record(folder: Path, files: int, changes: int) -> None:
     """Writes `folder`/archive and `folder`/key. Each change is a revision."""
     identity, rng = x25519.Identity.generate(), random.Random(1)
     (folder / "key").write_text(str(identity))
-    archive = Archive(Folder(str(folder / "archive")), Keys([str(identity.to_public())]))
+    archive = Archive(Folder(str(folder / "archive")), AgeKeys([str(identity.to_public())]))
     start_ms = (int(time.time()) - files) * 1000
     with Node(folder / "data") as node, Client(node.endpoint) as client:
         recording = Recording(archive, "0001-1", client, start_ms)

@@ -58,10 +58,10 @@ def _log_mib(node: Node) -> float:
 
 def _load(side: Side, operation: dict[str, Any], **fields: Any) -> tuple[Figures, float]:
     """Runs a load. Returns its figures, and the longest time in ms without a success."""
-    turn = side.sandbox.run(build_workload({
+    measurement = side.sandbox.run(build_workload({
         "keys": KEYS, "operations": {"load": operation}, "clients": IN_FLIGHT, "warm_up": 0,
         **fields}))
-    return turn.operations["load"], turn.longest_gap * 1000
+    return measurement.operations["load"], measurement.longest_gap * 1000
 
 
 def _overwrite(

@@ -20,9 +20,9 @@ from bench.servers import (
     latency_row,
     ordinary_cluster,
     rate_row,
+    run_rounds,
     running,
     send_signal,
-    take_turns,
     urls_of,
 )
 from kvnode.loadgen.workload import read_workload
@@ -32,7 +32,7 @@ from tests.support.node import Node
 KILLED = "No writes after kill -9 of the leader"
 FROZEN = "No writes after the leader freezes"
 FAILOVER_SECONDS = 4.0
-"""The length of a turn, and its timeout. An election takes up to 2 s."""
+"""The length of a measurement, and its timeout. An election takes up to 2 s."""
 
 
 def failover(options: Options) -> Iterator[Row]:
@@ -52,17 +52,17 @@ def failover(options: Options) -> Iterator[Row]:
 
         one = side.run_beside(strike, workload, urls=urls, timeout=FAILOVER_SECONDS)
         leader.start(START_SECONDS)
-        return one.turn.longest_gap * 1000
+        return one.measurement.longest_gap * 1000
 
     for name, fault in ((KILLED, signal.SIGKILL), (FROZEN, signal.SIGSTOP)):
-        yield Row(name, "ms", *pair.turns(partial(gap_ms, fault)), higher=False)
+        yield Row(name, "ms", *pair.measure_both(partial(gap_ms, fault)), higher=False)
 
 
 def puts_beside_catch_up(options: Options) -> Iterator[Row]:
     """A follower returns after it has missed a new value for half of the keys."""
     pair = filled(options, 3)
 
-    def turn(side: Side) -> Metered:
+    def measure(side: Side) -> Metered:
         leader = side.cluster.leader()
         away = next(node for node in side.cluster.followers() if node is not side.node)
         away.kill()
@@ -73,7 +73,7 @@ def puts_beside_catch_up(options: Options) -> Iterator[Row]:
             time.sleep(0.1)
         return one
 
-    yield latency_row("Puts at 500/s beside a member that catches up", pair.turns(turn))
+    yield latency_row("Puts at 500/s beside a member that catches up", pair.measure_both(measure))
 
 
 def _applied(side: Side, node: Node) -> int:
@@ -92,8 +92,8 @@ def kubernetes(options: Options) -> Iterator[Row]:
     """At full size there are 2,000 nodes, which both sides carry."""
     workload = read_workload("kubernetes", nodes=options.keys // 500, duration=2 * options.seconds)
     with both_running(options, 3) as sides:
-        take_turns(1, sides, lambda side: side.sandbox.prepare(workload))
-        results = take_turns(options.rounds, sides, lambda side: side.run(workload))
+        run_rounds(1, sides, lambda side: side.sandbox.prepare(workload))
+        results = run_rounds(options.rounds, sides, lambda side: side.run(workload))
     for percentile in (50, 99):
         yield latency_row(f"Requests of {workload.nodes:,} nodes", results, percentile=percentile)
     yield cpu_row(results, workload.warm_up + workload.duration)

@@ -50,7 +50,7 @@ STEPS_PER_UNIT_MAX = 6      # a lookup misses the processor's cache, and a step 
 BYTES_PER_UNIT = 2          # decoding is bounded by the size of a request, so it is not charged
 UNITS_PER_REQUEST = 256
 USER, LEASE, GATEWAY = 1, 7, 1
-MARK = Put(b"mark")
+WRITE = Put(b"mark")
 LONG = b"long/" + b"x" * 510
 
 
@@ -79,7 +79,7 @@ def puts(items: Sequence[Put]) -> list[Request]:
 
 
 def writing(*ops: Put | Range | Delete | Txn) -> list[Request]:
-    return [Txn((), (MARK, *ops))]
+    return [Txn((), (WRITE, *ops))]
 
 
 def batch_of(item: bytes, count: int) -> list[Request]:
@@ -108,7 +108,7 @@ def publications(keys: int) -> Iterator[Case]:
                guarded(*[b"*00x*", b"*e*e*t*t*x*", b"*" * 14 + b"x*"] * 40))
     almost = (b"*" + b"b" * 200 + b"x*",) * 21
     yield Case("Publish: a pattern on a long key",
-               [Publish((MARK,), (), keys + 66, (Guard(b"b", b"c", 1),), almost)])
+               [Publish((WRITE,), (), keys + 66, (Guard(b"b", b"c", 1),), almost)])
     guards = [Guard(key(n), key(n) + b"\0", 1) for n in range(min(keys, 100_000))]
     yield Case("Publish: many guards", [Publish((Put(b"mark/"),), (), 1 + keys, tuple(guards))])
     many = Publish(revision=1).encode() + sub(4, Guard(b"x").encode()) * 8_000_000
@@ -118,10 +118,10 @@ def publications(keys: int) -> Iterator[Case]:
 def transactions(keys: int) -> Iterator[Case]:
     every = Compare(b"a/", target=0, result=3, number=99, end=b"a0")
     some = [key(n * 7919 % keys) for n in range(20_000)]
-    yield Case("compare keys", [Txn(tuple(Compare(k, 0, 3, number=99) for k in some), (MARK,))])
-    yield Case("compare ranges", [Txn((every,) * 128, (MARK,))])
-    yield Case("compare all values", [Txn((Compare(b"a/", 3, 3, end=b"a0"),), (MARK,))])
-    yield Case("compare a large value", [Txn((Compare(b"big", 3, 3),) * 128, (MARK,))])
+    yield Case("compare keys", [Txn(tuple(Compare(k, 0, 3, number=99) for k in some), (WRITE,))])
+    yield Case("compare ranges", [Txn((every,) * 128, (WRITE,))])
+    yield Case("compare all values", [Txn((Compare(b"a/", 3, 3, end=b"a0"),), (WRITE,))])
+    yield Case("compare a large value", [Txn((Compare(b"big", 3, 3),) * 128, (WRITE,))])
     yield Case("a reader's batch of compares", batch_of(Txn((every,)).encode(), 128))
     yield Case("get keys", writing(*map(Range, some)))
     yield Case("get empty ranges", writing(*[Range(k + b"0", k + b"1") for k in some[:8000]]))
@@ -134,13 +134,13 @@ def transactions(keys: int) -> Iterator[Case]:
     yield Case("a batch of refused items", batch_of(b"\x12\x00", 200_000))
     yield Case("64 MB of empty items", batch_of(b"", 32_000_000))
     yield Case("64 MB of unused branches", batch_of(Txn((), (), (Txn(),) * 64).encode(), 240_000))
-    unknown = Txn((), (MARK,)).encode() + b"\x78\x00" * 500_000
+    unknown = Txn((), (WRITE,)).encode() + b"\x78\x00" * 500_000
     yield Case("64 MB of unknown fields", batch_of(unknown, 64))
     deletes = [Delete(b"%d" % n, b"%dx" % n) for n in range(60_000)]
-    yield Case("validate nested deletes", [Txn((), (MARK,), (nested(deletes, 60),))])
-    yield Case("validate fewer of them", [Txn((), (MARK,), (nested(deletes[:16_000], 60),))],
+    yield Case("validate nested deletes", [Txn((), (WRITE,), (nested(deletes, 60),))])
+    yield Case("validate fewer of them", [Txn((), (WRITE,), (nested(deletes[:16_000], 60),))],
                "the steps of validation")
-    yield Case("validate flat deletes", [Txn((), (MARK,), tuple(deletes))])
+    yield Case("validate flat deletes", [Txn((), (WRITE,), tuple(deletes))])
     yield Case("put keys", [PutBatch(tuple(Put(k, b"v") for k in some))])
     yield Case("put large values", [PutBatch((Put(b"big", bytes(limits.MIB)),) * 32)])
     yield Case("copy a large value", [PutBatch((Put(b"big", ignore_value=True),) * 32)])
@@ -201,7 +201,7 @@ def cases(keys: int) -> Iterator[Case | Setup]:
     yield Case("compare deleted keys", scans)
     yield Case("compact", [Compact(0)])
     yield Case("compare them before they are freed", scans, "the progress of freeing")
-    yield Setup([MARK, Compact(0)], flush=False)
+    yield Setup([WRITE, Compact(0)], flush=False)
     yield Case("compare a range before freed keys",
                batch_of(Txn((Compare(b"a", 0, 0, end=b"a/"),)).encode(), 100))
 

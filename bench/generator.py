@@ -19,7 +19,7 @@ import msgspec
 
 from bench.rows import Options, Row
 from bench.servers import Side, alternate, running
-from kvnode.loadgen.results import ALL, Run, Turn
+from kvnode.loadgen.results import ALL, Measurement, Run
 from kvnode.proto import rpc_pb2
 from tests.support.etcd import find
 
@@ -55,10 +55,11 @@ def _command(side: Side, *words: str) -> list[str]:
     return [sys.executable, "-m", "kvnode", "bench", "--endpoints", side.node.address, *words]
 
 
-def _turn(side: Side, *words: str) -> Turn:
+def _measure(side: Side, *words: str) -> Measurement:
     output, _ = execute(*_command(side, *SHAPE, "-wjson", *words))
-    ((turn,),) = msgspec.json.decode(output.splitlines()[-1], type=Run).cases[0].turns.values()
-    return turn
+    run = msgspec.json.decode(output.splitlines()[-1], type=Run)
+    ((measurement,),) = run.cases[0].measurements.values()
+    return measurement
 
 
 def cpu(options: Options) -> Iterator[Row]:
@@ -71,7 +72,7 @@ def cpu(options: Options) -> Iterator[Row]:
         return (usage.ru_utime + usage.ru_stime) / total * 1e6
 
     def ours() -> float:
-        return _turn(side, "put", f"--total={total}").generator_cpu / total * 1e6
+        return _measure(side, "put", f"--total={total}").generator_cpu / total * 1e6
 
     with running(options, "kvnode") as side:
         yield Row("CPU for each put, against etcd's `benchmark`", "µs",
@@ -93,8 +94,8 @@ def throughput(options: Options, server: str) -> Iterator[Row]:
         return float(re.search(r"([\d.]+) req/s", output)[1])
 
     def ours(method: str) -> float:
-        turn = _turn(side, method.lower(), "--duration", duration, "--warm-up", warm_up)
-        return turn.operations[ALL].rate
+        measurement = _measure(side, method.lower(), "--duration", duration, "--warm-up", warm_up)
+        return measurement.operations[ALL].rate
 
     put = rpc_pb2.PutRequest(key=KEY, value=os.urandom(256))
     name = "baseline" if server == "etcd" else server

@@ -26,7 +26,7 @@ def _cpu_ms(side: Side) -> float:
 def idle_cpu(options: Options) -> Iterator[Row]:
     """The stores have a thousand keys, and a client stays connected."""
 
-    def turn(side: Side) -> float:
+    def measure(side: Side) -> float:
         time.sleep(SETTLE_SECONDS)
         before = _cpu_ms(side)
         time.sleep(options.seconds)
@@ -34,11 +34,12 @@ def idle_cpu(options: Options) -> Iterator[Row]:
 
     with both_running(options, 3) as sides:
         pair = Pair(replace(options, keys=IDLE_KEYS), sides)
-        yield Row("CPU time per second, all members", "ms", *pair.turns(turn), higher=False)
+        yield Row("CPU time per second, all members", "ms", *pair.measure_both(measure),
+                  higher=False)
 
 
 def light_load(options: Options) -> Iterator[Row]:
-    """Its turns are three times as long, because a quiet kvnode flushes only every 30 s."""
+    """Its measurements are three times as long, because a quiet kvnode flushes only every 30 s."""
     seconds = 3 * options.seconds
     results = ordinary_cluster(options).run(
         {"read": {"kind": "range"}, "put": {"kind": "put"}}, rate=200, clients=99, duration=seconds,

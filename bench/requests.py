@@ -16,7 +16,7 @@ from bench.servers import (
     ordinary_cluster,
     rate_row,
     row,
-    take_turns,
+    run_rounds,
 )
 from kvnode.loadgen.report import render
 from kvnode.loadgen.results import Case, Run
@@ -53,7 +53,7 @@ def ends_of_curves(options: Options, members: int) -> Iterator[Row]:
 
 
 def etcd_benchmark(options: Options) -> Iterator[Row]:
-    """That tool takes a number of requests, so a short run first finds what fills a turn."""
+    """That tool takes a number of requests, so a short run first finds what fills a measurement."""
     def rate(side: Side, clients: int, total: int) -> float:
         output, _ = execute(
             find("benchmark"), "put", f"--endpoints={','.join(side.target.urls)}",
@@ -65,11 +65,11 @@ def etcd_benchmark(options: Options) -> Iterator[Row]:
 
     with both_running(options, 3) as sides:
         for clients in IN_FLIGHT:
-            def turn(side: Side, clients: int = clients) -> float:
+            def measure(side: Side, clients: int = clients) -> float:
                 guess = rate(side, clients, 200 + 5 * clients)
                 return rate(side, clients, round(guess * options.seconds))
 
-            yield Row(point_name("put", clients), "/s", *take_turns(options.rounds, sides, turn))
+            yield Row(point_name("put", clients), "/s", *run_rounds(options.rounds, sides, measure))
 
 
 def native_puts(options: Options) -> Iterator[Row]:
@@ -87,7 +87,7 @@ def lists(options: Options) -> Iterator[Row]:
     results = ordinary_cluster(options).run(
         {"list": {"kind": "list", "limit": 500}} | SOME_PUTS, clients=1)
     yield row("One client lists all keys in pages of 500", "keys/s", results,
-              lambda one: one.turn.operations["list"].key_rate)
+              lambda one: one.measurement.operations["list"].key_rate)
 
 
 def mix(options: Options) -> Iterator[Row]:
@@ -99,7 +99,7 @@ def mix(options: Options) -> Iterator[Row]:
     yield rate_row("95% reads and 5% puts of Zipfian keys, 100 in flight", results)
     case = Case(
         pair.workload(operations, clients=100, name=f"95% reads of {pair.options.keys:,} keys"),
-        {side.name: [one.turn for one in own]
+        {side.name: [one.measurement for one in own]
          for side, own in zip(pair.sides, results, strict=True)})
     run = Run(targets={side.name: side.target.urls[0] for side in pair.sides}, cases=[case])
     path = results_path(options.keys, pair.sides[0].name).with_suffix(".html")

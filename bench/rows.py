@@ -21,7 +21,7 @@ HEAD = "| measure | baseline | kvnode | ratio | |\n|---|---|---|---|---|"
 
 @dataclass(frozen=True)
 class Options:
-    """The size of a run. `seconds` is the length of a turn, and `folder` is empty."""
+    """The size of a run. `seconds` is the length of a measurement, and `folder` is empty."""
 
     keys: int
     seconds: float

@@ -3,9 +3,11 @@
 Both have their default durability, and the same raised quota.
 
 Invariants:
-  1. During a side's turn the other is paused. So each does its background work in its own turns.
+  1. During a side's measurement the other is paused. So each does its background work in its own
+     measurements.
   2. The side that goes first changes with every round.
-  3. A side's first URL is its leader at the start of the turn, so a sole client uses the leader.
+  3. A side's first URL is its leader at the start of the measurement, so a sole client uses the
+     leader.
 """
 
 from __future__ import annotations
@@ -26,11 +28,11 @@ import numpy as np
 from bench import other_build
 from bench.delay import delayed_peers
 from bench.rows import Options, Row
+from kvnode.loadgen.measurement import Observer
 from kvnode.loadgen.recorder import Errors, Recorder
-from kvnode.loadgen.results import ALL, Turn
+from kvnode.loadgen.results import ALL, Measurement
 from kvnode.loadgen.sandbox import Sandbox
 from kvnode.loadgen.target import Target
-from kvnode.loadgen.turn import Observer
 from kvnode.loadgen.workload import Workload, build_workload
 from tests.support.cluster import Cluster, EtcdCluster
 from tests.support.process import Server
@@ -49,9 +51,9 @@ SECTOR_BYTES = 512
 
 
 class Metered(NamedTuple):
-    """A turn, and what the servers did during it and its warm-up."""
+    """A measurement, and what the servers did during it and its warm-up."""
 
-    turn: Turn
+    measurement: Measurement
     revisions: int
     cpu_seconds: float
 
@@ -99,18 +101,19 @@ class Side:
         self.target.urls = urls_of(sorted(self.cluster.nodes, key=lambda node: node is not leader))
 
     def run(self, workload: Workload, **target_changes: Any) -> Metered:
-        """Runs one turn. `target_changes` apply to the load's connections."""
+        """Runs one measurement. `target_changes` apply to the load's connections."""
         self.sandbox.target = replace(self.target, **target_changes)
         revision, cpu = self.sandbox.revision(), self._cpu_seconds()
-        turn = self.sandbox.run(workload)
-        if not turn.operations[ALL].count or turn.reached_quota:
-            raise RuntimeError(f"{self.name}: {turn.operations[ALL].errors} {turn.notes}")
-        return Metered(turn, self.sandbox.revision() - revision, self._cpu_seconds() - cpu)
+        measurement = self.sandbox.run(workload)
+        if not measurement.operations[ALL].count or measurement.reached_quota:
+            raise RuntimeError(
+                f"{self.name}: {measurement.operations[ALL].errors} {measurement.notes}")
+        return Metered(measurement, self.sandbox.revision() - revision, self._cpu_seconds() - cpu)
 
     def run_beside(
         self, action: Callable[[], object], workload: Workload, **target_changes: Any
     ) -> Metered:
-        """Runs one turn, and `action` in a thread from the end of its warm-up. Waits for both."""
+        """Measures once, and runs `action` in a thread after the warm-up. Waits for both."""
         with ThreadPoolExecutor(1) as pool:
             self.sandbox.observer = starter = _Starter(pool, action)
             try:
@@ -191,7 +194,7 @@ def alternate(rounds: int, sides: Sequence[Any], measure: Callable[[Any], T]) ->
     return results
 
 
-def take_turns(rounds: int, sides: Sequence[Side], measure: Callable[[Side], T]) -> list[list[T]]:
+def run_rounds(rounds: int, sides: Sequence[Side], measure: Callable[[Side], T]) -> list[list[T]]:
     """Like `alternate`, but only the measured side runs. The others stay paused afterwards."""
     def alone(side: Side) -> T:
         for other in sides:
@@ -215,8 +218,8 @@ class Pair:
         load = {"kind": "batch", "txn_ops": 100, "distribution": "sequential"}
         workload = self.workload(
             {"load": load}, clients=50, total=-(-options.keys // 100), duration=0, warm_up=0)
-        self.loads = take_turns(1, sides, lambda side: side.run(workload))
-        if any(one.turn.operations["load"].keys != options.keys for (one,) in self.loads):
+        self.loads = run_rounds(1, sides, lambda side: side.run(workload))
+        if any(one.measurement.operations["load"].keys != options.keys for (one,) in self.loads):
             raise RuntimeError("not all keys were loaded")
 
     def workload(self, operations: dict[str, Any], **fields: Any) -> Workload:
@@ -234,45 +237,45 @@ class Pair:
 
     def compact(self) -> None:
         """Frees the history of earlier rows, of which the faster side has more."""
-        take_turns(1, self.sides, lambda side: side.sandbox.free_history())
+        run_rounds(1, self.sides, lambda side: side.sandbox.free_history())
 
-    def turns(self, measure: Callable[[Side], T]) -> list[list[T]]:
-        """Measures the sides in turns. Returns a list of results for each side."""
-        return take_turns(self.options.rounds, self.sides, measure)
+    def measure_both(self, measure: Callable[[Side], T]) -> list[list[T]]:
+        """Measures the sides alternately. Returns a list of results for each side."""
+        return run_rounds(self.options.rounds, self.sides, measure)
 
     def run(
         self, operations: dict[str, Any], native: bool = False, **fields: Any
     ) -> list[list[Metered]]:
-        """Compacts, and lets the sides take turns. With `native`, kvnode is loaded over ZeroMQ."""
-        def turn(side: Side) -> Metered:
+        """Compacts, and lets the sides alternate. With `native`, kvnode is loaded over ZeroMQ."""
+        def measure(side: Side) -> Metered:
             workload = self.workload(operations, **fields)
             if native and side.name != "etcd":
                 return side.run(workload, urls=side.cluster.endpoints.split(","))
             return side.run(workload)
 
         self.compact()
-        return self.turns(turn)
+        return self.measure_both(measure)
 
 
 def row(
     name: str, unit: str, results: list[list[Metered]], value: Callable[[Metered], float],
     higher: bool = True,
 ) -> Row:
-    """Makes a row from the turns of both sides. Its note tells what might distort it."""
+    """Makes a row from the measurements of both sides. Its note tells what might distort it."""
     notes = []
-    for side, turns in zip(SIDES, results, strict=True):
-        if failed := sum(figures.failed for one in turns
-                         for name, figures in one.turn.operations.items() if name != ALL):
+    for side, measurements in zip(SIDES, results, strict=True):
+        if failed := sum(figures.failed for one in measurements
+                         for name, figures in one.measurement.operations.items() if name != ALL):
             notes.append(f"{side}: {failed:,} errors")
-        if sum(one.turn.generator_limited for one in turns) > len(turns) / 2:
+        if sum(one.measurement.generator_limited for one in measurements) > len(measurements) / 2:
             notes.append(f"{side}: the generator was the limit")
-    baseline, kvnode = ([value(one) for one in turns] for turns in results)
+    baseline, kvnode = ([value(one) for one in measurements] for measurements in results)
     return Row(name, unit, baseline, kvnode, higher, "; ".join(notes))
 
 
 def rate_row(name: str, results: list[list[Metered]], operation: str = ALL) -> Row:
     """Makes a row of requests or events per second."""
-    return row(name, "/s", results, lambda one: one.turn.operations[operation].rate)
+    return row(name, "/s", results, lambda one: one.measurement.operations[operation].rate)
 
 
 def latency_row(
@@ -280,11 +283,12 @@ def latency_row(
 ) -> Row:
     """Makes a row of a percentile of latency, which it adds to the name."""
     return row(f"{name}: p{percentile}", "ms", results,
-               lambda one: one.turn.operations[operation].latency(percentile) * 1000, higher=False)
+               lambda one: one.measurement.operations[operation].latency(percentile) * 1000,
+               higher=False)
 
 
 def cpu_row(results: list[list[Metered]], seconds: float) -> Row:
-    """Makes a row of the members' CPU time, from turns that took `seconds` with their warm-up."""
+    """Makes a row of the members' CPU time, from measurements of `seconds` with warm-up."""
     return row("CPU time per second, all members", "ms", results,
                lambda one: one.cpu_seconds / seconds * 1000, higher=False)
 

@@ -14,7 +14,8 @@ def under_limit(options: Options, limit_mib: int) -> Iterator[Row]:
     """Memory is anonymous and shared. The kernel can take the pages of files back."""
     flags = [f"--memory-limit-bytes={limit_mib}MiB"]
     with running(options, "kvnode", flags=flags) as side, side.node.watch_memory() as peak:
-        (turns,) = Pair(options, [side]).run(PUTS)
+        (measurements,) = Pair(options, [side]).run(PUTS)
     name = f"Limit of {limit_mib:,} MiB, {options.keys:,} keys"
     yield Row(f"{name}: peak memory", "MiB", [], [peak.unevictable / MIB], higher=False)
-    yield Row(f"{name}: random puts", "/s", [], [one.turn.operations[ALL].rate for one in turns])
+    yield Row(f"{name}: random puts", "/s", [],
+              [one.measurement.operations[ALL].rate for one in measurements])

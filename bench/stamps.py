@@ -1,7 +1,8 @@
 """Compares a read at a time with a read at a revision, in a node with a long history.
 
 Run `python -m bench.stamps`. Both kinds of read ask for the same random keys and moments, in
-alternating turns. It prints a table in Markdown, and fails if a time costs more than twice as much.
+alternating measurements. It prints a table in Markdown, and fails if a time costs more than twice
+as much.
 """
 
 from __future__ import annotations
@@ -26,7 +27,7 @@ from tests.support.node import Node
 
 VERSIONS = 10       # of each key
 BATCH = 2000
-TURNS = 5
+ROUNDS = 5
 IN_FLIGHT = 200
 RATIO_MAX = 2
 
@@ -62,7 +63,7 @@ def compare(
 ) -> tuple[float, float]:
     """Returns the microseconds of a read at a revision and at a time, for (key, time) pairs."""
     costs: tuple[list[float], list[float]] = [], []
-    for _ in range(TURNS):
+    for _ in range(ROUNDS):
         for by_time, found in enumerate(costs):
             reads = [RangeRequest(key=key, time_ms=time_ms) for key, time_ms in moments()]
             if not by_time:

@@ -1,6 +1,6 @@
 """Checks that a learner 100 ms away does not slow the voters: `python -m bench.standby`.
 
-Two clusters of three voters take turns. Each has a learner behind a proxy, so both take the same
+Two clusters of three voters alternate. Each has a learner behind a proxy, so both take the same
 share of this machine. Only one of the proxies delays.
 """
 
@@ -20,7 +20,7 @@ from bench.servers import PUTS, Side, alternate, running, urls_of
 from kvnode.loadgen.workload import build_workload
 
 ROUND_TRIP_SECONDS = 0.1
-SLOWDOWN_MAX = 1.15     # turns of one cluster differ by about a tenth
+SLOWDOWN_MAX = 1.15     # measurements of one cluster differ by about a tenth
 
 
 @contextmanager
@@ -41,7 +41,7 @@ def with_learner(options: Options, round_trip: float) -> Iterator[Side]:
 def main(argv: Sequence[str] | None = None) -> int:
     """Prints a table in Markdown. Returns 1 if the distant learner slows the voters."""
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--seconds", type=float, default=4, help="of a turn (default: 4)")
+    parser.add_argument("--seconds", type=float, default=4, help="of a measurement (default: 4)")
     parser.add_argument("--rounds", type=int, default=3)
     args = parser.parse_args(argv)
     missed = False
@@ -56,9 +56,10 @@ def main(argv: Sequence[str] | None = None) -> int:
                 "keys": {"hot": {"count": 1000, "value_size": 256}}, "operations": PUTS,
                 "clients": clients, "duration": args.seconds, "warm_up": args.seconds / 10})
             results = alternate(args.rounds, sides, lambda side, load=workload: (
-                side.run(load).turn.operations["put"]))
-            near_ms, far_ms = (median(one.latency(50) * 1000 for one in turns) for turns in results)
-            near, far = (median(one.rate for one in turns) for turns in results)
+                side.run(load).measurement.operations["put"]))
+            near_ms, far_ms = (median(one.latency(50) * 1000 for one in measurements)
+                               for measurements in results)
+            near, far = (median(one.rate for one in measurements) for measurements in results)
             missed |= near / far > SLOWDOWN_MAX
             print(f"| {clients} | {near_ms:.2f} | {far_ms:.2f} | {near:,.0f} | {far:,.0f} "
                   f"| {near / far:.2f} |", flush=True)

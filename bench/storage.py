@@ -40,21 +40,22 @@ class Loaded(NamedTuple):
 
 
 def load(options: Options, part: float, value_size: int) -> Iterator[Row]:
-    """Loads `part` times the usual number of keys into a new server in each turn."""
+    """Loads `part` times the usual number of keys into a new server in each measurement."""
     options = options.scaled(part)
 
-    def turn(name: str) -> Loaded:
+    def measure(name: str) -> Loaded:
         with running(options, name) as side:
             before = device_bytes(options.folder)
             ((one,),) = Pair(options, [side], value_size).loads
             used = side.node.memory()
             side.clients.close()
-            seconds = one.turn.operations["load"].seconds + side.node.stop()
+            seconds = one.measurement.operations["load"].seconds + side.node.stop()
             return Loaded(options.keys / seconds, (device_bytes(options.folder) - before) / MIB,
                           (used.pss_anon + used.pss_shmem) / MIB)
 
     rates, written, memory = zip(
-        *(map(list, zip(*turns, strict=True)) for turns in alternate(options.rounds, SIDES, turn)),
+        *(map(list, zip(*measurements, strict=True))
+          for measurements in alternate(options.rounds, SIDES, measure)),
         strict=True)
     what = f"{options.keys:,} values of {value_size:,} bytes"
     yield Row(f"Load of {what}, by Txns of 100 puts", "keys/s", *rates)
@@ -64,7 +65,7 @@ def load(options: Options, part: float, value_size: int) -> Iterator[Row]:
 
 
 def compacted_puts(options: Options, part: float, value_size: int) -> Iterator[Row]:
-    """A turn has three compactions. The warm-up has one more, so the cleaning is under way."""
+    """A measurement has three compactions. The warm-up has one more, to start the cleaning."""
     options = options.scaled(part)
     every = options.seconds
     operations = PUTS | {"compact": {"kind": "compact", "every": every}}
@@ -78,12 +79,12 @@ def compacted_puts(options: Options, part: float, value_size: int) -> Iterator[R
 def puts_beside_defragmentation(options: Options) -> Iterator[Row]:
     pair = filled(options)
 
-    def turn(side: Side) -> Metered:
+    def measure(side: Side) -> Metered:
         workload = pair.workload(PUTS, rate=500, clients=10_000)
         with side.target.client() as client:
             return side.run_beside(client.defragment, workload, timeout=START_SECONDS)
 
-    yield latency_row("Puts at 500/s beside a defragmentation", pair.turns(turn))
+    yield latency_row("Puts at 500/s beside a defragmentation", pair.measure_both(measure))
 
 
 def beyond_memory(options: Options) -> Iterator[Row]:
@@ -92,7 +93,7 @@ def beyond_memory(options: Options) -> Iterator[Row]:
     what = f"{options.keys:,} values of 10 KB"
     with running(options, "kvnode") as side:
         ((loaded,),) = Pair(options, [side], 10_000).loads
-        rates = [point.rate * 100 for point in loaded.turn.timeline]
+        rates = [point.rate * 100 for point in loaded.measurement.series]
         tenth = len(rates) // 10 + 1
         yield Row(f"Load of {what}, first tenth of the time", "keys/s", [], [mean(rates[:tenth])])
         yield Row(f"Load of {what}, last tenth of the time", "keys/s", [], [mean(rates[-tenth:])])
@@ -107,7 +108,7 @@ def restart(options: Options) -> Iterator[Row]:
         return _restart_seconds(side)
 
     yield Row("From kill -9 after a burst of writes, to the first read", "s",
-              *pair.turns(after_writes), higher=False)
+              *pair.measure_both(after_writes), higher=False)
 
 
 def _restart_seconds(side: Side) -> float:
@@ -136,5 +137,5 @@ def snapshots(options: Options) -> Iterator[Row]:
         return seconds(side, "etcdutl", "restore", "--data-dir", options.folder / "restored")
 
     pair = filled(options)
-    yield Row("Snapshot save", "s", *pair.turns(save), higher=False)
-    yield Row("Snapshot restore", "s", *pair.turns(restore), higher=False)
+    yield Row("Snapshot save", "s", *pair.measure_both(save), higher=False)
+    yield Row("Snapshot restore", "s", *pair.measure_both(restore), higher=False)

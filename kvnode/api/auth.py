@@ -1,7 +1,7 @@
 """Handlers of etcdserverpb.Auth: users, roles, and whether authentication is enabled.
 
 Changes go through the log, with passwords already hashed, and `_core/auth/users` applies them.
-Queries read this member's database after a read barrier. The gate (`_core/admission/admission`) has
+Queries read this member's database after a read index. Admission (`_core/admission/admission`) has
 decided whether the caller may use the RPC at all. The handlers decide whose records the caller may
 see.
 """

@@ -142,10 +142,10 @@ class Reply:
 def linearizable(handler: Handler) -> Handler:
     """Delay a handler until this member has applied every write acknowledged before the call."""
 
-    def after_barrier(node: Node, request: Message, reply: Reply) -> None:
-        node.barrier(reply.then(lambda: handler(node, request, reply)))
+    def after_read_index(node: Node, request: Message, reply: Reply) -> None:
+        node.wait_read_index(reply.then(lambda: handler(node, request, reply)))
 
-    return after_barrier
+    return after_read_index
 
 
 def serve(router: PythonStreams, path: str, handler: Handler) -> None:
@@ -156,7 +156,7 @@ def serve(router: PythonStreams, path: str, handler: Handler) -> None:
         reply = Reply(call)
 
         def on_message(data: bytes) -> None:
-            reply.user = call.user      # the gate has identified the caller by now
+            reply.user = call.user      # admission has identified the caller by now
             reply.handle(path, handler, data)
 
         call.on_message = on_message

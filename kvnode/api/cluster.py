@@ -62,7 +62,7 @@ def member_list(
     response = kvnodepb.MemberListResponse if native else rpcpb.MemberListResponse
     done = reply.then(lambda: response(**listing(node, native)))
     if request.linearizable:
-        node.barrier(done)
+        node.wait_read_index(done)
     else:
         done(Code.OK)
 

@@ -30,7 +30,7 @@ def alarm_text(alarm: int, member: int) -> str:
 
 
 def status(node: Node, request: Message, reply: Reply, native: bool = False) -> Message:
-    """Describe this member, without a read barrier. Native clients see kvnode's own version."""
+    """Describe this member, without a read index. Native clients see kvnode's own version."""
     # The header comes first because it waits until acknowledged writes are in the database.
     header = node.header()
     facts = node.facts()
@@ -111,7 +111,7 @@ def hash_kv(node: Node, request: rpcpb.HashKVRequest, reply: Reply) -> None:
 
 def snapshot(node: Node, request: Message, reply: Reply) -> None:
     """Stream this member's state as an etcd database file, then the file's SHA-256. As in etcd,
-    there is no read barrier, so this works without a leader."""
+    there is no read index, so this works without a leader."""
 
     def send_chunks() -> None:
         assert export is not None

@@ -129,7 +129,7 @@ class Users(Protocol):
     def log_in(
         self, name: str, password: str, peer: Peer, done: Callable[[int, str, int], None]
     ) -> None:
-        """Call done(code, token, user number). The caller must have waited for a read barrier."""
+        """Call done(code, token, user number). The caller must have waited for a read index."""
 
 
 class Node(Protocol):
@@ -160,7 +160,7 @@ class Node(Protocol):
     def read(self, body: bytes, done: Done) -> None:
         """Execute an encoded RangeRequest with the node's own rights."""
 
-    def barrier(self, done: Callable[[int], None]) -> None:
+    def wait_read_index(self, done: Callable[[int], None]) -> None:
         """Call done(code) once this member has applied every write acknowledged so far."""
 
     def defragment(self, done: Done) -> None:

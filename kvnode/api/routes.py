@@ -63,7 +63,8 @@ ALWAYS_SERVED: tuple[str, ...] = (
     "/etcdserverpb.Maintenance/Status",
     *(path for path in RPCS if path.startswith(("/grpc.health", "/grpc.reflection"))),
 )
-"""The RPCs that pass a closed gate. Range is one because a learner serves serializable reads."""
+"""The RPCs that a member serves while it refuses clients. Range is one because a learner serves
+serializable reads."""
 
 
 def attach(router: PythonStreams, node: Node, caller: Caller) -> Health:

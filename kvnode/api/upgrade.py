@@ -24,7 +24,7 @@ def status(node: Node, request: kvnodepb.UpgradeStatusRequest, reply: Reply) -> 
             header=node.header(), format_in_force=node.facts().format, members=members)
 
     if request.linearizable:
-        node.barrier(reply.then(respond))
+        node.wait_read_index(reply.then(respond))
     else:
         reply.run(respond)
 

@@ -31,7 +31,7 @@ from contextlib import contextmanager
 from dataclasses import asdict, dataclass, fields, replace
 from typing import BinaryIO
 
-from kvnode.backup.encryption import Keys
+from kvnode.backup.encryption import AgeKeys
 from kvnode.backup.packing import SUFFIX, PackedFiles, is_encrypted
 from kvnode.backup.storage import Storage
 from kvnode.base.errors import CorruptionError, require_format
@@ -41,8 +41,9 @@ FORMAT = 1
 PART_BYTES = 8 * MIB
 ABANDONED_SECONDS = 86_400.0
 _MANIFEST = ".json"
+_TIMELINE_KEY = "history"       # the name of `Backup.timeline` in a manifest
 _NAME = re.compile(r"\d{4}-\d\d-\d\dT\d{6}Z-[0-9a-f]{4}")
-HISTORY = re.compile(r"[0-9]{4,18}-[0-9a-f]{1,16}")
+TIMELINE = re.compile(r"[0-9]{4,18}-[0-9a-f]{1,16}")
 _PART = re.compile("[0-9]+" + SUFFIX)
 
 
@@ -65,10 +66,10 @@ class Backup:
     """The version of the database format."""
     name: str = ""
     parts: tuple[str, ...] = ()
-    history: str = ""
-    """The history whose change files continue this snapshot, if the archiver took it."""
+    timeline: str = ""
+    """The timeline whose change files continue this snapshot, if the archiver took it."""
     users: int = 0
-    """With `history`: a number that changes whenever the users or roles do."""
+    """With `timeline`: a number that changes whenever the users or roles do."""
     format: int = FORMAT
 
     @property
@@ -76,10 +77,17 @@ class Backup:
         return any(map(is_encrypted, self.parts))
 
 
+def _encode_manifest(backup: Backup) -> bytes:
+    row = {_TIMELINE_KEY if key == "timeline" else key: value
+           for key, value in asdict(backup).items()}
+    return json.dumps(row).encode()
+
+
 def _decode_manifest(name: str, data: bytes) -> Backup:
     """Errors: ValueError, TypeError, KeyError or RecursionError (4); CallerError (5)."""
     row = json.loads(data)
     require_format(name + _MANIFEST, row["format"], FORMAT)
+    row["timeline"] = row.pop(_TIMELINE_KEY)
     backup = Backup(**{**row, "parts": tuple(row["parts"])})
     numbers = (backup.taken, backup.revision, backup.compacted, backup.keys, backup.bytes,
                backup.users)
@@ -88,7 +96,7 @@ def _decode_manifest(name: str, data: bytes) -> Backup:
         and backup.name == name
         and all(type(number) is int and 0 <= number < 1 << 63 for number in numbers)
         and all(str.isprintable(text) for text in (backup.cluster, backup.version))
-        and (backup.history == "" or HISTORY.fullmatch(backup.history))
+        and (backup.timeline == "" or TIMELINE.fullmatch(backup.timeline))
         and all(_PART.fullmatch(part) and part.startswith(f"{at:05}-")
                 for at, part in enumerate(backup.parts))
     ):
@@ -107,9 +115,9 @@ def _must_exist(path: str) -> Iterator[None]:
 class Archive:
     """The backups in one storage. Every method may raise the storage's errors."""
 
-    def __init__(self, storage: Storage, keys: Keys | None = None) -> None:
+    def __init__(self, storage: Storage, keys: AgeKeys | None = None) -> None:
         self.storage = storage
-        self.keys = keys or Keys()
+        self.keys = keys or AgeKeys()
         self.files = PackedFiles(storage, self.keys)
 
     def backups(self) -> list[Backup]:
@@ -146,7 +154,7 @@ class Archive:
             parts.append(part)
         backup = replace(manifest, name=name, parts=tuple(parts))
         self.verify(backup)
-        self.storage.write(name + _MANIFEST, json.dumps(asdict(backup)).encode())
+        self.storage.write(name + _MANIFEST, _encode_manifest(backup))
         return backup
 
     def read(self, backup: Backup) -> Iterator[bytes]:
@@ -182,7 +190,7 @@ class Archive:
         """
         own = [backup for backup in self.backups()
                if backup.cluster == newest.cluster and backup.name != newest.name
-               and not backup.history]
+               and not backup.timeline]
         removed = own[: max(0, len(own) + 1 - count)]
         for backup in removed:
             self.remove(backup)

@@ -1,15 +1,15 @@
 """The archiver: keeps a cluster's snapshots and changes in an archive. Caller: cli/backup.
 
-`Archiver.run` starts one follower after another, each where the archive ends. A thread takes the
+`Archiver.run` starts one capture after another, each where the archive ends. A thread takes the
 snapshots and prunes meanwhile, so neither of these delays the changes.
 
 Invariants:
   1. The position always comes from the archive, never from memory. Another archiver may have gone
      further, on a cluster that has since been restored.
-  2. A cluster that can't be shown to continue a history begins a new one.
-  3. A snapshot joins a history only after a later probe has been stored there. So it is of the same
-     cluster, and the changes reach it.
-  4. The lag is the age of the newest stored probe in a history that has a snapshot.
+  2. A cluster that can't be shown to continue a timeline begins a new one.
+  3. A snapshot joins a timeline only after a later probe has been stored there. So it is of the
+     same cluster, and the changes reach it.
+  4. The lag is the age of the newest stored probe in a timeline that has a snapshot.
 """
 
 from __future__ import annotations
@@ -25,10 +25,10 @@ from typing import NoReturn
 
 import prometheus_client
 
-from kvnode.backup import follower, job
+from kvnode.backup import capture, job
 from kvnode.backup.archive import Archive, Backup
-from kvnode.backup.changes import ChangeFile, cluster_of, last_file, list_histories, next_history
-from kvnode.backup.follower import Follower, Probe, WatchClient, now_ms
+from kvnode.backup.capture import ChangeCapture, Probe, WatchClient, now_ms
+from kvnode.backup.changes import ChangeFile, cluster_of, last_file, list_timelines, next_timeline
 from kvnode.backup.periods import listed_snapshots
 from kvnode.backup.pruning import prune
 from kvnode.base.errors import CompactedError, KvnodeError, StoreReplacedError, UnavailableError
@@ -62,15 +62,15 @@ class Archiver:
         self._log = log
         self._every = every or min(SNAPSHOT_SECONDS, keep or SNAPSHOT_SECONDS)
         self._keep = keep
-        self._follower: Follower | None = None
-        self._ended: tuple[str, int] | None = None      # a history and its last revision
-        self._exact: dict[tuple[str, int], int] = {}    # of the last follower, by such a pair
+        self._capture: ChangeCapture | None = None
+        self._ended: tuple[str, int] | None = None      # a timeline and its last revision
+        self._exact: dict[tuple[str, int], int] = {}    # of the last capture, by such a pair
         self._unknown_leases: set[int] = set()
         self._safe_at = time.monotonic()
-        self._with_snapshot = ""                        # a history
+        self._with_snapshot = ""                        # a timeline
         # The two threads share these:
         self._changed = threading.Condition()
-        self._history = ""
+        self._timeline = ""
         self._stored_at = 0.0                           # of the newest stored probe
         self._stopped = False
 
@@ -96,97 +96,97 @@ class Archiver:
     # --- changes ----------------------------------------------------------------------------------
 
     async def _keep_following(self) -> None:
-        turn = failures = 0
+        attempt = failures = 0
         while True:
             stored_at = self._stored_at
             try:
-                async with self._connect_watch(turn) as client:
+                async with self._connect_watch(attempt) as client:
                     await self._follow(client, failures)
             except (KvnodeError, OSError) as error:
                 self._log(f"the watch has ended: {str(error) or 'no member responds'}")
-            turn += 1
+            attempt += 1
             failures = failures + 1 if stored_at == self._stored_at else 0
-            await asyncio.sleep(follower.TICK_SECONDS * min(failures, 10) / 4)
+            await asyncio.sleep(capture.TICK_SECONDS * min(failures, 10) / 4)
 
     async def _follow(self, client: WatchClient, failures: int) -> None:
-        """Runs one follower. Errors: the client's, the storage's."""
+        """Runs one capture. Errors: the client's, the storage's."""
         cluster = (await client.range(job.NO_KEY)).header.cluster_id
         known, tail = await in_thread(partial(self._find_tail, f"{cluster:x}"))
-        if tail and not self._history:      # a restart must not hide the lag
+        if tail and not self._timeline:      # a restart must not hide the lag
             self._safe_at = min(self._safe_at, time.monotonic() - (now_ms() - tail.end_ms) / 1000)
-        if tail is None or (tail.history, tail.last) == self._ended:
+        if tail is None or (tail.timeline, tail.last) == self._ended:
             revision = (await client.range(job.NO_KEY)).revision
-            tail = ChangeFile(next_history(known, f"{cluster:x}"), "", revision, revision, 0, 0, 0)
+            tail = ChangeFile(next_timeline(known, f"{cluster:x}"), "", revision, revision, 0, 0, 0)
         # A slow link may need longer for one message, so each failure doubles the patience.
-        current = self._follower = Follower(
+        current = self._capture = ChangeCapture(
             client, self._archive, tail, self._unknown_leases, self._on_stored, self._log,
-            follower.STALL_SECONDS * 2 ** min(failures, 5))
+            capture.STALL_SECONDS * 2 ** min(failures, 5))
         try:
-            await current.run(cluster, self._exact.get((tail.history, tail.last)))
+            await current.run(cluster, self._exact.get((tail.timeline, tail.last)))
         except (CompactedError, StoreReplacedError) as error:
-            # The next try begins a new history, unless another archiver has gone further.
-            self._ended = tail.history, current.tail.last
-            self._log(f"history {tail.history} ends at revision {current.tail.last}: {error}")
+            # The next try begins a new timeline, unless another archiver has gone further.
+            self._ended = tail.timeline, current.tail.last
+            self._log(f"timeline {tail.timeline} ends at revision {current.tail.last}: {error}")
         finally:
             if current.continues:
-                self._exact = {(tail.history, current.tail.last): current.exact}
+                self._exact = {(tail.timeline, current.tail.last): current.exact}
 
     def _find_tail(self, cluster: str) -> tuple[list[str], ChangeFile | None]:
-        """Returns all histories with files, and the last file of the cluster's newest one."""
+        """Returns all timelines with files, and the last file of the cluster's newest one."""
         storage = self._archive.storage
-        known = list_histories(storage)
+        known = list_timelines(storage)
         while known and last_file(storage, known[-1]) is None:      # it is just being created
             known.pop()
-        own = [history for history in known if cluster_of(history) == cluster]
+        own = [timeline for timeline in known if cluster_of(timeline) == cluster]
         return known, last_file(storage, own[-1]) if own else None
 
     def _on_stored(self, probe: Probe) -> None:
-        assert self._follower
-        tail = self._follower.tail
+        assert self._capture
+        tail = self._capture.tail
         with self._changed:
-            if self._history != tail.history:
-                self._log(f"archiving history {tail.history}, now at revision {tail.last}")
-            self._history, self._stored_at = tail.history, probe.monotonic
-            if self._with_snapshot == tail.history:
+            if self._timeline != tail.timeline:
+                self._log(f"archiving timeline {tail.timeline}, now at revision {tail.last}")
+            self._timeline, self._stored_at = tail.timeline, probe.monotonic
+            if self._with_snapshot == tail.timeline:
                 self._safe_at = probe.monotonic
             self._changed.notify_all()
 
     # --- snapshots and pruning, in their own thread -----------------------------------------------
 
     def _keep_snapshots(self) -> None:
-        turn = failures = 0
-        while self._wait_until(lambda: bool(self._history)):
-            history, started = self._history, time.monotonic()
+        attempt = failures = 0
+        while self._wait_until(lambda: bool(self._timeline)):
+            timeline, started = self._timeline, time.monotonic()
             try:
-                with self._connect(turn) as client:
-                    self._tend(client, history)
+                with self._connect(attempt) as client:
+                    self._tend(client, timeline)
             except (KvnodeError, OSError) as error:
-                turn += 1
+                attempt += 1
                 failures = failures + 1 if time.monotonic() < started + PRUNE_SECONDS else 1
-                pause = min(follower.TICK_SECONDS * 2.0 ** min(failures, 10),
+                pause = min(capture.TICK_SECONDS * 2.0 ** min(failures, 10),
                             SNAPSHOT_RETRY_SECONDS_MAX)
                 if not self._stopped:
                     self._log(f"snapshots and pruning wait for {pause:g}s: {error}")
-                self._rest(history, pause)
+                self._rest(timeline, pause)
 
-    def _tend(self, client: Client, history: str) -> None:
-        """Takes a history's snapshots and prunes, until another history begins."""
+    def _tend(self, client: Client, timeline: str) -> None:
+        """Takes a timeline's snapshots and prunes, until another timeline begins."""
         newest, prune_at, pause = None, 0.0, 0.0
-        while self._rest(history, pause):
+        while self._rest(timeline, pause):
             pause = min(USERS_SECONDS, self._every)
             status = client.auth_status()
             users = status.auth_revision << 1 | status.enabled
             if self._is_due(newest, users):     # another archiver may have taken it
-                found = listed_snapshots(self._archive.storage, history, self._archive.backups())
+                found = listed_snapshots(self._archive.storage, timeline, self._archive.backups())
                 newest = found[-1] if found else None
             if newest:
-                self._with_snapshot = history
+                self._with_snapshot = timeline
             if self._is_due(newest, users):
                 started = time.monotonic()
-                newest = self._take_snapshot(client, history, users)
+                newest = self._take_snapshot(client, timeline, users)
                 pause = max(pause, min(time.monotonic() - started, self._every))
             if self._keep and time.monotonic() >= prune_at:
-                for text in prune(self._archive, history, round(self._keep * 1000), now_ms()):
+                for text in prune(self._archive, timeline, round(self._keep * 1000), now_ms()):
                     self._log(text)
                 prune_at = time.monotonic() + min(PRUNE_SECONDS, self._keep / 2)
 
@@ -194,25 +194,26 @@ class Archiver:
         return (newest is None or newest.users != users
                 or abs(time.time() - newest.taken) >= self._every)
 
-    def _take_snapshot(self, client: Client, history: str, users: int) -> Backup:
+    def _take_snapshot(self, client: Client, timeline: str, users: int) -> Backup:
         def confirm(snapshot: Backup) -> Backup:
             now = time.monotonic()
-            self._wait_until(lambda: self._stored_at > now or self._history != history)
-            if self._stopped or self._history != history or snapshot.cluster != cluster_of(history):
-                raise UnavailableError(f"history {history} has ended during its snapshot")
-            return replace(snapshot, history=history, users=users)
+            self._wait_until(lambda: self._stored_at > now or self._timeline != timeline)
+            has_ended = self._stopped or self._timeline != timeline
+            if has_ended or snapshot.cluster != cluster_of(timeline):
+                raise UnavailableError(f"timeline {timeline} has ended during its snapshot")
+            return replace(snapshot, timeline=timeline, users=users)
 
         snapshot = job.take(client, self._archive, confirm)
-        self._with_snapshot = history
+        self._with_snapshot = timeline
         self._log(f"backup {snapshot.name} is verified: revision {snapshot.revision}")
         with suppress(KvnodeError):
             job.report(client, snapshot)
         return snapshot
 
-    def _rest(self, history: str, seconds: float) -> bool:
-        """Sleeps. Returns False as soon as the history has ended, or the archiver has stopped."""
-        return (self._wait_until(lambda: self._history != history, seconds)
-                and self._history == history)
+    def _rest(self, timeline: str, seconds: float) -> bool:
+        """Sleeps. Returns False as soon as the timeline has ended, or the archiver has stopped."""
+        return (self._wait_until(lambda: self._timeline != timeline, seconds)
+                and self._timeline == timeline)
 
     def _wait_until(self, done: Callable[[], bool], seconds: float | None = None) -> bool:
         """Returns False if the archiver has stopped."""

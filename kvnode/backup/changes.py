@@ -1,16 +1,16 @@
 """Writes, lists and reads the change files of an archive. Callers: the rest of backup/.
 
     changes/0001-CLUSTER/2027-01-05T14/FIRST-LAST-START-END-FINGERPRINT[-late]-WRITER-<SHA-256>.zst
-            history      hour of writing
+            timeline     hour of writing
 
-A *history* is a run of one cluster's revisions that the archiver has seen without a break. Each has
-a new number, and its own snapshots, whose manifests name it.
+A *timeline* is a run of one cluster's revisions that the archiver has seen without a break. Each
+has a new number, and its own snapshots, whose manifests name it.
 
 A file holds the revisions FIRST to LAST, which were written from START to END, in milliseconds
-since 1970. A *mark* has no revisions (FIRST is LAST + 1). It says that LAST was still the newest at
-END. FINGERPRINT identifies the events of LAST, so that an archiver can tell whether a cluster
-continues this history. `late` says that the times are those of a delayed arrival from etcd. WRITER
-is random, and keeps two archivers apart.
+since 1970. An *empty* file has no revisions (FIRST is LAST + 1). It says that LAST was still the
+newest at END. FINGERPRINT identifies the events of LAST, so that an archiver can tell whether a
+cluster continues this timeline. `late` says that the times are those of a delayed arrival from
+etcd. WRITER is random, and keeps two archivers apart.
 
 The data is a protobuf message:
 
@@ -32,7 +32,7 @@ from concurrent.futures import Future, ThreadPoolExecutor
 from datetime import datetime, timedelta
 from typing import NamedTuple, TypeVar
 
-from kvnode.backup.archive import HISTORY, Archive
+from kvnode.backup.archive import TIMELINE, Archive
 from kvnode.backup.packing import SUFFIX
 from kvnode.backup.storage import Storage
 from kvnode.base.errors import CorruptionError, DecodeError, require_format
@@ -56,7 +56,7 @@ _Fetched = TypeVar("_Fetched")
 class ChangeFile(NamedTuple):
     """What the name of a change file says. `name` is "" until the file is stored."""
 
-    history: str
+    timeline: str
     hour: str
     first: int
     last: int
@@ -67,13 +67,13 @@ class ChangeFile(NamedTuple):
     name: str = ""
 
     @property
-    def is_mark(self) -> bool:
+    def is_empty(self) -> bool:
         return self.first > self.last
 
     @property
     def label(self) -> str:
         """The path up to WRITER."""
-        return (f"{ROOT}/{self.history}/{self.hour}/{self.first:012}-{self.last:012}-"
+        return (f"{ROOT}/{self.timeline}/{self.hour}/{self.first:012}-{self.last:012}-"
                 f"{self.start_ms}-{self.end_ms}-{self.fingerprint:08x}{'-late' * self.late}")
 
 
@@ -116,48 +116,48 @@ def end_of_hour(hour: str) -> int:
     return to_ms(datetime.fromisoformat(f"{hour}Z") + timedelta(hours=1))
 
 
-def cluster_of(history: str) -> str:
+def cluster_of(timeline: str) -> str:
     """Returns the cluster's ID in hexadecimal digits."""
-    return history.partition("-")[2]
+    return timeline.partition("-")[2]
 
 
-def next_history(known: list[str], cluster: str) -> str:
-    """Returns the name of a new history. Two archivers that start together choose the same."""
+def next_timeline(known: list[str], cluster: str) -> str:
+    """Returns the name of a new timeline. Two archivers that start together choose the same."""
     return f"{_number_of(known[-1]) + 1 if known else 1:04}-{cluster}"
 
 
-def _number_of(history: str) -> int:
-    return int(history.partition("-")[0])
+def _number_of(timeline: str) -> int:
+    return int(timeline.partition("-")[0])
 
 
-def list_histories(storage: Storage) -> list[str]:
-    """Returns the names of the histories, oldest first."""
-    return sorted(filter(HISTORY.fullmatch, storage.listing(ROOT).folders),
-                  key=lambda history: (_number_of(history), history))
+def list_timelines(storage: Storage) -> list[str]:
+    """Returns the names of the timelines, oldest first."""
+    return sorted(filter(TIMELINE.fullmatch, storage.listing(ROOT).folders),
+                  key=lambda timeline: (_number_of(timeline), timeline))
 
 
-def list_hours(storage: Storage, history: str) -> list[str]:
-    """Returns the folders of a history, oldest first."""
-    return sorted(filter(_HOUR.fullmatch, storage.listing(f"{ROOT}/{history}").folders))
+def list_hours(storage: Storage, timeline: str) -> list[str]:
+    """Returns the folders of a timeline, oldest first."""
+    return sorted(filter(_HOUR.fullmatch, storage.listing(f"{ROOT}/{timeline}").folders))
 
 
-def list_files(storage: Storage, history: str, hour: str) -> list[ChangeFile]:
+def list_files(storage: Storage, timeline: str, hour: str) -> list[ChangeFile]:
     """Returns the files of one folder, ordered by their revisions."""
-    folder, found = f"{ROOT}/{history}/{hour}", []
+    folder, found = f"{ROOT}/{timeline}/{hour}", []
     for name in storage.listing(folder).files:
         if match := _FILE.fullmatch(name):
             first, last, start, end, fingerprint, late = match.groups()
-            found.append(ChangeFile(history, hour, int(first), int(last), int(start), int(end),
+            found.append(ChangeFile(timeline, hour, int(first), int(last), int(start), int(end),
                                     int(fingerprint, 16), bool(late), f"{folder}/{name}"))
     return sorted(found)
 
 
-def last_file(storage: Storage, history: str) -> ChangeFile | None:
-    """Returns the file with the newest revision of a history, if it has any file."""
+def last_file(storage: Storage, timeline: str) -> ChangeFile | None:
+    """Returns the file with the newest revision of a timeline, if it has any file."""
     found: list[ChangeFile] = []
     folders = 0
-    for hour in reversed(list_hours(storage, history)):
-        files = list_files(storage, history, hour)
+    for hour in reversed(list_hours(storage, timeline)):
+        files = list_files(storage, timeline, hour)
         found += files
         folders += bool(files)
         if folders == 2:    # the clocks of two archivers may disagree about the hour

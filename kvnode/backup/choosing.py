@@ -54,13 +54,13 @@ def choose(
 ) -> RestorePoint:
     """Returns how to restore a revision or a time, or else the newest state.
 
-    name: use only this history, or only this snapshot and the changes after it.
+    name: use only this timeline, or only this snapshot and the changes after it.
     Errors: NotArchivedError, CorruptionError, NoKeyError, the storage's.
     """
     backups = [one for one in archive.backups() if one.cluster]
     periods = list_periods(archive)
     if name:
-        backups = [one for one in backups if name in (one.name, one.history)]
+        backups = [one for one in backups if name in (one.name, one.timeline)]
         if not backups:
             raise NotArchivedError(
                 f"there is no backup {name}; `kvnode backup list` shows the names")
@@ -82,20 +82,20 @@ def choose(
         raise CorruptionError(f"{missing_after(backups[-1])}; give its name to restore it alone")
     if periods and not revision:
         newest = max(periods, key=lambda one: one.end_ms)
-        if all(one.history or one.taken * 1000 <= newest.end_ms for one in backups):
+        if all(one.timeline or one.taken * 1000 <= newest.end_ms for one in backups):
             if not name:
-                _check_later_histories(archive, newest, periods)
+                _check_later_timelines(archive, newest, periods)
             return _end_of(newest, periods)
     return _among_snapshots(backups, revision)
 
 
-def _check_later_histories(archive: Archive, newest: Period, periods: list[Period]) -> None:
-    """An old history must not pass for the newest state. Errors: CorruptionError."""
-    for tail in without_snapshot(archive, {one.history for one in periods}):
+def _check_later_timelines(archive: Archive, newest: Period, periods: list[Period]) -> None:
+    """An old timeline must not pass for the newest state. Errors: CorruptionError."""
+    for tail in without_snapshot(archive, {one.timeline for one in periods}):
         if tail.end_ms > newest.end_ms:
             raise CorruptionError(
-                f"history {tail.history} is the newest, but has no intact snapshot; the name "
-                f"{newest.history} restores the state of {time_text(newest.end_ms)}")
+                f"timeline {tail.timeline} is the newest, but has no intact snapshot; the name "
+                f"{newest.timeline} restores the state of {time_text(newest.end_ms)}")
 
 
 def _end_of(newest: Period, periods: list[Period]) -> RestorePoint:
@@ -113,8 +113,8 @@ def _among_snapshots(backups: list[Backup], revision: int) -> RestorePoint:
     if revision and not holding:
         raise NotArchivedError(f"no backup holds revision {revision}; `kvnode backup list` shows "
                                "which revisions each holds")
-    histories = {one.history for one in holding if one.history}
-    if len({one.cluster for one in backups}) > 1 or len(histories) > 1:
+    timelines = {one.timeline for one in holding if one.timeline}
+    if len({one.cluster for one in backups}) > 1 or len(timelines) > 1:
         raise _several_clusters()
     snapshot = holding[0] if revision else backups[-1]
     return RestorePoint(snapshot, revision or snapshot.revision)
@@ -127,8 +127,8 @@ def _several_clusters() -> NotArchivedError:
 
 def missing_files(period: Period) -> str:
     """Describes the damage of a period whose `resumes` is set."""
-    return (f"the files for the revisions {period.last + 1} to {period.resumes - 1} of history "
-            f"{period.history} are missing")
+    return (f"the files for the revisions {period.last + 1} to {period.resumes - 1} of timeline "
+            f"{period.timeline} are missing")
 
 
 def missing_after(snapshot: Backup) -> str:

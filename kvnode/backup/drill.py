@@ -18,7 +18,7 @@ from typing import NamedTuple
 from kvnode._core.mvcc.ranges import RangeReader
 from kvnode._core.storage.lmdb_store import LmdbStore
 from kvnode.backup.archive import Archive
-from kvnode.backup.changes import cluster_of, fetch_ahead, list_histories
+from kvnode.backup.changes import cluster_of, fetch_ahead, list_timelines
 from kvnode.backup.choosing import missing_files, point_in
 from kvnode.backup.job import NO_KEY, scratch
 from kvnode.backup.packing import is_encrypted
@@ -41,7 +41,7 @@ _DIGEST_BYTES = 16
 class Comparison(NamedTuple):
     """The archive and the cluster have the same `keys` keys at `revision`."""
 
-    history: str
+    timeline: str
     revision: int
     keys: int
     cluster_revision: int
@@ -73,7 +73,7 @@ def compare(archive: Archive, periods: list[Period], client: Client) -> Comparis
     now = client.range(NO_KEY).header
     own = [one for one in periods if one.cluster == f"{now.cluster_id:x}"]
     if not own:
-        others = ", ".join(sorted(set(map(cluster_of, list_histories(archive.storage))))) or "none"
+        others = ", ".join(sorted(set(map(cluster_of, list_timelines(archive.storage))))) or "none"
         raise NotArchivedError(f"the archive has no period of cluster {now.cluster_id:x} (it has: "
                                f"{others}); run `kvnode backup --follow` for this cluster")
     point = point_in(own[-1], own[-1].last)
@@ -103,7 +103,7 @@ def compare(archive: Archive, periods: list[Period], client: Client) -> Comparis
                         f"{where}; take a new backup, and compare the members' hashes")
 
         create_generation(Path(folder), 1, QUOTA_BYTES_DEFAULT, fill_and_compare)
-    return Comparison(own[-1].history, point.revision, keys, now.revision)
+    return Comparison(own[-1].timeline, point.revision, keys, now.revision)
 
 
 def _digest(kv: KeyValue) -> bytes:

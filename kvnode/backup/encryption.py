@@ -23,7 +23,7 @@ class NoKeyError(CallerError):
     """A file is encrypted, and no identity is given, or none that fits."""
 
 
-class Keys:
+class AgeKeys:
     """The recipients of new files, and the identities for reading. Both may be absent.
 
     `recipients` are age's or SSH's public keys. `identity_files` come from `age-keygen` or

@@ -16,7 +16,7 @@ from __future__ import annotations
 import hashlib
 import sys
 
-from kvnode.backup.encryption import Keys
+from kvnode.backup.encryption import AgeKeys
 from kvnode.backup.storage import Storage
 from kvnode.base.errors import CorruptionError
 
@@ -36,7 +36,7 @@ def is_encrypted(name: str) -> bool:
 class PackedFiles:
     """The files with data in one storage. Every method may raise the storage's errors."""
 
-    def __init__(self, storage: Storage, keys: Keys) -> None:
+    def __init__(self, storage: Storage, keys: AgeKeys) -> None:
         self.storage = storage
         self.keys = keys
 

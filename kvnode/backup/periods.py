@@ -2,10 +2,10 @@
 
 Callers: cli/backup, the rest of backup/.
 
-A *period* begins with a snapshot, and lasts as long as the change files of its history follow one
-another. So a history has one period, unless files are missing.
+A *period* begins with a snapshot, and lasts as long as the change files of its timeline follow one
+another. So a timeline has one period, unless files are missing.
 
-    changes/HISTORY/expired-REVISION-TAKEN-TIME    an empty file: an `Expiry`
+    changes/TIMELINE/expired-REVISION-TAKEN-TIME    an empty file: an `Expiry`
 
 Invariants:
   1. Every revision of a period restores, and so does every time outside its `blind` and
@@ -33,8 +33,8 @@ from kvnode.backup.changes import (
     fetch_ahead,
     last_file,
     list_files,
-    list_histories,
     list_hours,
+    list_timelines,
     read_changes,
 )
 from kvnode.backup.storage import Storage
@@ -51,14 +51,14 @@ class NotArchivedError(CallerError):
 
 
 class Expiry(NamedTuple):
-    """Since `time_ms`, a history begins with the snapshot of this `revision` and `taken`."""
+    """Since `time_ms`, a timeline begins with the snapshot of this `revision` and `taken`."""
 
     revision: int
     taken: int
     time_ms: int
 
-    def path(self, history: str) -> str:
-        return f"{ROOT}/{history}/expired-{self.revision}-{self.taken}-{self.time_ms}"
+    def path(self, timeline: str) -> str:
+        return f"{ROOT}/{timeline}/expired-{self.revision}-{self.taken}-{self.time_ms}"
 
     def covers(self, snapshot: Backup) -> bool:
         return (snapshot.revision, snapshot.taken) < (self.revision, self.taken)
@@ -74,10 +74,10 @@ class _Hour(NamedTuple):
 
 @dataclass
 class Period:
-    """The revisions `first` to `last` of a history. Times are milliseconds since 1970."""
+    """The revisions `first` to `last` of a timeline. Times are milliseconds since 1970."""
 
     archive: Archive = field(repr=False)
-    history: str
+    timeline: str
     last: int
     start_ms: int = 0
     end_ms: int = 0
@@ -99,7 +99,7 @@ class Period:
 
     @property
     def cluster(self) -> str:
-        return cluster_of(self.history)
+        return cluster_of(self.timeline)
 
     def snapshot_for(self, revision: int, time_ms: int | None = None) -> Backup:
         """Returns the newest snapshot that is not after a revision of the period, nor a time."""
@@ -120,8 +120,8 @@ class Period:
                     "unknown: etcd does not record them, and the archiver received them late. "
                     "Give a revision, or another time")
         hours = [hour for hour in self.hours if hour.start_ms <= time_ms] or self.hours[:1]
-        files = [file for file in list_files(self.archive.storage, self.history, hours[-1].name)
-                 if min(file.start_ms, file.end_ms) <= time_ms and not file.is_mark
+        files = [file for file in list_files(self.archive.storage, self.timeline, hours[-1].name)
+                 if min(file.start_ms, file.end_ms) <= time_ms and not file.is_empty
                  and file.last <= self.last]
         revision = max((file.last for file in files if file.end_ms <= time_ms), default=0)
         for file in files:
@@ -144,7 +144,7 @@ class Period:
         Errors: NotArchivedError if one has been pruned.
         """
         hours = [hour.name for hour in self.hours if hour.last >= first <= last]
-        for files in fetch_ahead(partial(list_files, self.archive.storage, self.history), hours):
+        for files in fetch_ahead(partial(list_files, self.archive.storage, self.timeline), hours):
             for file in files:
                 if file.first <= first <= file.last:
                     yield file
@@ -210,38 +210,38 @@ def time_text(time_ms: int) -> str:
     return format_iso(from_ms(time_ms))
 
 
-def list_expiries(storage: Storage, history: str) -> list[Expiry]:
-    """Returns what pruning has given up in a history, in order."""
-    matches = map(_EXPIRED.fullmatch, storage.listing(f"{ROOT}/{history}").files)
+def list_expiries(storage: Storage, timeline: str) -> list[Expiry]:
+    """Returns what pruning has given up in a timeline, in order."""
+    matches = map(_EXPIRED.fullmatch, storage.listing(f"{ROOT}/{timeline}").files)
     return sorted(Expiry(*map(int, match.groups())) for match in matches if match)
 
 
-def listed_snapshots(storage: Storage, history: str, backups: list[Backup]) -> list[Backup]:
-    """Returns those of `backups` that belong to a history and have not expired, by revision."""
-    expiry = max(list_expiries(storage, history), default=Expiry(0, 0, 0))
-    return sorted((one for one in backups if one.history == history and not expiry.covers(one)),
+def listed_snapshots(storage: Storage, timeline: str, backups: list[Backup]) -> list[Backup]:
+    """Returns those of `backups` that belong to a timeline and have not expired, by revision."""
+    expiry = max(list_expiries(storage, timeline), default=Expiry(0, 0, 0))
+    return sorted((one for one in backups if one.timeline == timeline and not expiry.covers(one)),
                   key=lambda one: (one.revision, one.taken, one.name))
 
 
 def list_periods(archive: Archive) -> list[Period]:
-    """Returns the periods, oldest history first. It needs no private key. Errors: the storage's."""
+    """Returns the periods, oldest timeline first. Needs no private key. Errors: the storage's."""
     backups = archive.backups()
-    return [period for history in list_histories(archive.storage) for period in _periods_of(
-        archive, history, listed_snapshots(archive.storage, history, backups))]
+    return [period for timeline in list_timelines(archive.storage) for period in _periods_of(
+        archive, timeline, listed_snapshots(archive.storage, timeline, backups))]
 
 
-def _periods_of(archive: Archive, history: str, snapshots: list[Backup]) -> list[Period]:
+def _periods_of(archive: Archive, timeline: str, snapshots: list[Backup]) -> list[Period]:
     if not snapshots:
         return []
     revisions = [one.revision for one in snapshots]
     runs: list[Period] = []
-    hours = list_hours(archive.storage, history)
-    for files in fetch_ahead(partial(list_files, archive.storage, history), hours):
+    hours = list_hours(archive.storage, timeline)
+    for files in fetch_ahead(partial(list_files, archive.storage, timeline), hours):
         for file in files:
             if not runs or file.first > runs[-1].last + 1:
                 if runs:
                     runs[-1].resumes = file.first
-                runs.append(Period(archive, history, file.first - 1))
+                runs.append(Period(archive, timeline, file.first - 1))
             run = runs[-1]
             inside = snapshots[bisect_left(revisions, run.last + 1):
                                bisect_left(revisions, file.last + 1)]
@@ -262,17 +262,17 @@ def stranded(archive: Archive, backups: list[Backup], periods: list[Period]) -> 
     `backups` must have been listed before `periods`.
     """
     placed = {one.name for period in periods for one in period.snapshots}
-    rest = [one for one in backups if one.history and one.name not in placed]
-    return [one for history in sorted({one.history for one in rest})
-            for one in listed_snapshots(archive.storage, history, rest)]
+    rest = [one for one in backups if one.timeline and one.name not in placed]
+    return [one for timeline in sorted({one.timeline for one in rest})
+            for one in listed_snapshots(archive.storage, timeline, rest)]
 
 
 def without_snapshot(archive: Archive, others: set[str]) -> list[ChangeFile]:
-    """Returns the last file of each history that is not in `others`, and has not expired."""
+    """Returns the last file of each timeline that is not in `others`, and has not expired."""
     storage = archive.storage
-    tails = (last_file(storage, one) for one in list_histories(storage) if one not in others)
+    tails = (last_file(storage, one) for one in list_timelines(storage) if one not in others)
     return [tail for tail in tails if tail and all(
-        expiry.revision <= tail.last for expiry in list_expiries(storage, tail.history))]
+        expiry.revision <= tail.last for expiry in list_expiries(storage, tail.timeline))]
 
 
 def period_at(periods: list[Period], time_ms: int) -> Period:
@@ -306,5 +306,5 @@ def period_with(periods: list[Period], revision: int) -> Period:
 
 
 def _ambiguous(what: str, found: list[Period]) -> NotArchivedError:
-    return NotArchivedError(f"{what} is in several histories of the archive; choose one by its "
-                            f"name: {', '.join(one.history for one in found)}")
+    return NotArchivedError(f"{what} is in several timelines of the archive; choose one by its "
+                            f"name: {', '.join(one.timeline for one in found)}")

@@ -4,7 +4,7 @@ Caller: cli/pipeline. The keys at a revision are those of a snapshot plus the ch
 are loaded into a temporary SQLite database, which has no name, and keeps the memory bounded.
 
 Invariants:
-  1. An excerpt has the keys that a restore would have. It never spans a gap, or two histories.
+  1. An excerpt has the keys that a restore would have. It never spans a gap, or two timelines.
   2. Whatever `replay` skips or can't date, `gaps` reports.
 """
 
@@ -36,31 +36,31 @@ _Row = tuple[bytes, int, int, int, bytes, int, int]
 """`_COLUMNS`, and the revision from which the row counts. A deletion has version 0."""
 
 
-class ArchiveSource(archives.Archive):
-    """An archive, or only its `history` of this name. `progress` counts the replayed revisions.
+class ArchiveSource(archives.RecordedPast):
+    """An archive, or only its `timeline` of this name. `progress` counts the replayed revisions.
 
     Backups that were taken without --follow have keys, but no changes to replay.
     """
 
     def __init__(
-        self, archive: Archive, history: str = "", progress: Progress = no_progress
+        self, archive: Archive, timeline: str = "", progress: Progress = no_progress
     ) -> None:
-        self._archive, self._history, self._progress = archive, history, progress
+        self._archive, self._timeline, self._progress = archive, timeline, progress
 
     @cached_property
     def _periods(self) -> list[Period]:
         if found := [one for one in list_periods(self._archive)
-                     if self._history in ("", one.history)]:
+                     if self._timeline in ("", one.timeline)]:
             return found
-        what = f"history {self._history}" if self._history else "changes from `--follow`"
+        what = f"timeline {self._timeline}" if self._timeline else "changes from `--follow`"
         raise NotArchivedError(f"{self._archive.storage.place} has no {what}; "
                                "`kvnode backup list` shows what is there")
 
     def excerpt(self, prefix: bytes, first: Point, last: int = 0) -> archives.Excerpt:
         if isinstance(first, int):
-            point = choose(self._archive, self._history, first)
+            point = choose(self._archive, self._timeline, first)
         else:
-            point = choose(self._archive, self._history, time_ms=to_ms(first))
+            point = choose(self._archive, self._timeline, time_ms=to_ms(first))
         if last and not (point.period and last <= point.period.last):
             period_with(self._periods, last)
             raise NotArchivedError(f"the archive has a gap between the revisions {point.revision} "
@@ -99,8 +99,8 @@ def _gap_between(after: Period | None, before: Period | None) -> Gap:
     ends = after and f"revision {after.last}, {time_text(after.end_ms)}"
     begins = before and f"revision {before.first}, {time_text(before.start_ms)}"
     if after and before:
-        text = (f"the archive has a gap, so changes may be missing: history {after.history} ends "
-                f"at {ends}, and history {before.history} continues after {begins}")
+        text = (f"the archive has a gap, so changes may be missing: timeline {after.timeline} ends "
+                f"at {ends}, and timeline {before.timeline} continues after {begins}")
     else:
         text = f"the archive ends at {ends}" if ends else f"the archive begins after {begins}"
     return Gap(from_ms(after.end_ms) if after else None,

@@ -5,10 +5,10 @@ lookup in an empty dictionary. The simulator installs actions with `put`. Fault 
 which child processes inherit:
 
     KVNODE_FAILPOINT      ROLE:NAME:N[:drop], several separated by commas
-    KVNODE_FAILPOINT_DIR  directory for the marker files of points that have fired
+    KVNODE_FAILPOINT_DIR  directory for the files of points that have fired
 
 ROLE is gateway, consensus, applier, copier or supervisor. Without `drop`, the process sends itself
-SIGKILL on the N-th pass. The marker file ROLE:NAME:N keeps later incarnations from doing so again.
+SIGKILL on the N-th pass. The file ROLE:NAME:N keeps later incarnations from doing so again.
 With `drop`, `hit` returns True on every N-th pass, and the caller drops its message.
 """
 
@@ -28,13 +28,13 @@ armed: dict[str, Callable[[], bool]] = {}
 """The action of each armed point. Compiled code checks this before it calls `hit`."""
 
 
-def _fire(passes: Iterator[int], every: int, marker: str) -> bool:
-    """Counts a pass. When the point is due, dies if there is a `marker`, or else returns True."""
+def _fire(passes: Iterator[int], every: int, fired_file: str) -> bool:
+    """Counts a pass. When the point is due, dies if there is a `fired_file`, or returns True."""
     due = next(passes) % every == 0
-    if due and marker:
-        os.close(os.open(marker, os.O_WRONLY | os.O_CREAT | os.O_CLOEXEC, 0o600))
+    if due and fired_file:
+        os.close(os.open(fired_file, os.O_WRONLY | os.O_CREAT | os.O_CLOEXEC, 0o600))
         os.kill(os.getpid(), signal.SIGKILL)
-    return due and not marker
+    return due and not fired_file
 
 
 def arm(role: str) -> None:
@@ -45,9 +45,9 @@ def arm(role: str) -> None:
         if not point:
             raise ValueError(f'{VARIABLE} has "{text}", not ROLE:NAME:N or ROLE:NAME:N:drop')
         if point["role"] == role:
-            marker = "" if point["drop"] else os.path.join(os.environ[FOLDER_VARIABLE], text)
-            if not os.path.exists(marker):
-                armed[point["name"]] = partial(_fire, count(1), int(point["n"]), marker)
+            fired_file = "" if point["drop"] else os.path.join(os.environ[FOLDER_VARIABLE], text)
+            if not os.path.exists(fired_file):
+                armed[point["name"]] = partial(_fire, count(1), int(point["n"]), fired_file)
 
 
 def put(name: str, action: Callable[[], bool] | None) -> None:

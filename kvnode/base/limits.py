@@ -1,4 +1,7 @@
-"""All limits of kvnode. Where a comment names a flag, the value is that flag's default."""
+"""The limits that users meet, or that several modules share. Other bounds are in their modules.
+
+Where a comment names a flag, the value is that flag's default.
+"""
 
 KIB = 1 << 10
 MIB = 1 << 20

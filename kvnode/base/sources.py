@@ -1,4 +1,4 @@
-"""Says where a connection comes from, so that strangers can be made to take turns."""
+"""Says where a connection comes from, so that strangers can be served round-robin."""
 
 from __future__ import annotations
 

@@ -1,6 +1,6 @@
 """Replaces a file that other programs read, or that several processes write.
 
-Callers: client/mirror_cache, follow/rendering.
+Callers: client/mirror_cache, sidecar/rendering.
 
 Invariants:
   1. A reader sees the old contents or the new ones, also after a power cut.

@@ -102,15 +102,15 @@ def _follow(args: Args, archive: Archive) -> None:
     import signal
 
     from kvnode.backup.archiver import Archiver, serve_metrics
-    from kvnode.backup.follower import CALL_SECONDS, WatchClient
+    from kvnode.backup.capture import CALL_SECONDS, WatchClient
     from kvnode.base import malloc
     from kvnode.client.client import Client
 
     malloc.limit_spare(_SPARE_BYTES)
     urls = endpoints(args)
 
-    def connect_at(make: Callable[..., Any], timeout: float, turn: int) -> Any:
-        at = turn % len(urls)
+    def connect_at(make: Callable[..., Any], timeout: float, attempt: int) -> Any:
+        at = attempt % len(urls)
         return connect_with(make, args, ",".join(urls[at:] + urls[:at]), timeout)
 
     archiver = Archiver(
@@ -226,8 +226,8 @@ def _period_rows(periods: list[Period]) -> Iterator[_Row]:
         covered_ms = max(covered_ms, one.end_ms)
         damage = f"; damaged: {missing_files(one)}" if one.resumes else ""
         yield span("period", one.start_ms, one.end_ms,
-                   f"revisions {one.first} to {one.last}, history {one.history}{damage}",
-                   history=one.history, cluster=one.cluster, first=one.first, last=one.last,
+                   f"revisions {one.first} to {one.last}, timeline {one.timeline}{damage}",
+                   timeline=one.timeline, cluster=one.cluster, first=one.first, last=one.last,
                    damaged=bool(damage))
         for kind, spans in ("late", one.blind), ("twice", one.twice):
             for start_ms, end_ms in spans:
@@ -239,7 +239,7 @@ def _period_rows(periods: list[Period]) -> Iterator[_Row]:
     Flag("against", "Also restore the newest revision, and compare every key with this cluster",
          None, "ENDPOINT,..."))
 def verify(args: Args) -> int:
-    """Reads and checks the named backups and histories, or all of them.
+    """Reads and checks the named backups and timelines, or all of them.
 
     Without --identity, it checks only the checksums of an encrypted backup. The exit status is 1 if
     a backup is damaged, if the identity does not decrypt one, if there are no backups, or if the
@@ -258,29 +258,29 @@ def verify(args: Args) -> int:
     backups = archive.backups()
     periods = all_periods = list_periods(archive)
     if names := args.positional:
-        for name in set(names) - {it for one in backups for it in (one.name, one.history) if it}:
+        for name in set(names) - {it for one in backups for it in (one.name, one.timeline) if it}:
             raise Fault(f"there is no backup {name}", hint="`kvnode backup list` shows the names")
-        backups = [one for one in backups if one.name in names or one.history in names]
-        periods = [one for one in periods if one.history in names]
+        backups = [one for one in backups if one.name in names or one.timeline in names]
+        periods = [one for one in periods if one.timeline in names]
     elif not backups:
         raise Fault(f"there is no backup in {args.to}")
     if args.against:        # first, because the cluster will compact the archive's last revision
         with connect(args, args.against, _CALL_SECONDS) as client:
             same = drill.compare(archive, periods, client)
-        write_line(f"{same.history}: revision {same.revision} is restored, and its {same.keys} "
+        write_line(f"{same.timeline}: revision {same.revision} is restored, and its {same.keys} "
                    f"keys equal the cluster's, which is now at revision {same.cluster_revision}")
     passed = [_check(one.name, partial(archive.verify, one)) for one in backups]
     alone = stranded(archive, backups, all_periods)
     for one in alone:
         passed.append(False)
-        report(f"{one.history}: damaged: {missing_after(one)}")
-    known = {one.history for one in periods} | {one.history for one in alone}
+        report(f"{one.timeline}: damaged: {missing_after(one)}")
+    known = {one.timeline for one in periods} | {one.timeline for one in alone}
     for tail in () if names else without_snapshot(archive, known):
         passed.append(False)
-        report(f"{tail.history}: its changes can't be restored, because it has no snapshot",
-               "a new history gets one soon. Otherwise put back its .json file, or give it up: "
-               f"remove the folder changes/{tail.history}")
-    passed += [_check(one.history, partial(drill.verify_period, one)) for one in periods]
+        report(f"{tail.timeline}: its changes can't be restored, because it has no snapshot",
+               "a new timeline gets one soon. Otherwise put back its .json file, or give it up: "
+               f"remove the folder changes/{tail.timeline}")
+    passed += [_check(one.timeline, partial(drill.verify_period, one)) for one in periods]
     return 0 if all(passed) else EXIT_ERROR
 
 
@@ -307,7 +307,7 @@ def _check(name: str, verify: Callable[[], bool]) -> bool:
 def restore(args: Args) -> None:
     """Creates a member's data directory from a backup.
 
-    It restores the newest state, or that of --at. NAME is a backup or a history, from `kvnode
+    It restores the newest state, or that of --at. NAME is a backup or a timeline, from `kvnode
     backup list`. Afterwards, start the node with the same member flags.
 
     kvnode backup restore --from s3://bucket/folder --data-dir /var/lib/kvnode

@@ -29,7 +29,7 @@ IDENTITY = Flag("identity", "Private key that decrypts; repeat it for several  [
 ARCHIVE_FLAGS = (
     Flag("archive", "Read the past from this archive of `kvnode backup --follow`, not from the "
          "cluster", metavar="PLACE", parse=_not_empty),
-    Flag("history", "With --archive, read only this history from `kvnode backup list`",
+    Flag("timeline", "With --archive, read only this timeline from `kvnode backup list`",
          metavar="NAME"),
     IDENTITY,
 )
@@ -38,12 +38,13 @@ ARCHIVE_FLAGS = (
 def open_source(args: Args, progress: Progress) -> ArchiveSource | None:
     """Opens --archive for the pipeline, if it is given. Errors: Fault, CallerError, DiskError."""
     if not args.archive:
-        if args.history or args.identity:
-            raise Fault(f"--{'history' if args.history else 'identity'} needs --archive", EXIT_ARGS)
+        if args.timeline or args.identity:
+            raise Fault(f"--{'timeline' if args.timeline else 'identity'} needs --archive",
+                        EXIT_ARGS)
         return None
     from kvnode.backup.source import ArchiveSource
 
-    return ArchiveSource(open_archive(args.archive, args), args.history, progress)
+    return ArchiveSource(open_archive(args.archive, args), args.timeline, progress)
 
 
 def open_archive(place: str, args: Args) -> Archive:
@@ -55,14 +56,14 @@ def open_archive(place: str, args: Args) -> Archive:
         raise Fault("no backup location is given", EXIT_ARGS,
                     "add --to or --from, with a folder or a URL such as s3://bucket/folder")
     from kvnode.backup.archive import Archive
-    from kvnode.backup.encryption import Keys
+    from kvnode.backup.encryption import AgeKeys
     from kvnode.backup.storage import open_storage
 
     recipients = getattr(args, ENCRYPT_TO.name, "")
     identities = hasattr(args, IDENTITY.name) and (args.identity or os.getenv("KVNODE_IDENTITY"))
     try:
-        keys = Keys(recipients.split(",") if recipients else (),
-                    identities.split(",") if identities else ())
+        keys = AgeKeys(recipients.split(",") if recipients else (),
+                       identities.split(",") if identities else ())
     except CallerError as error:
         raise Fault(str(error), EXIT_ARGS) from None
     return Archive(open_storage(place), keys)

@@ -46,9 +46,9 @@ _FIELDS = {
     "conns": number("conns", "Connections, which are spread over the endpoints", None, 1),
     "rate": number("rate put-rate", "Requests per second; 0 is as fast as possible", None, 0),
     "total": number("total put-total", "Send this many requests, without a warm-up", None, 1),
-    "duration": _duration("duration", "How long each turn is measured"),
-    "warm_up": _duration("warm-up", "How long each turn runs before it is measured"),
-    "max_written": _size("max-written", "End a turn when it has written this much"),
+    "duration": _duration("duration", "How long each measurement lasts"),
+    "warm_up": _duration("warm-up", "How long the load runs before each measurement"),
+    "max_written": _size("max-written", "End a measurement when it has written this much"),
     "nodes": number("nodes", "Nodes of the Kubernetes cluster", None, 1),
     "seed": number("seed", "Seed for the choice of requests and keys", None, 0),
     "count": number("key-space-size", "Number of keys", None, 1),
@@ -72,7 +72,8 @@ _OUTPUT = (
 _LOAD = (
     Flag("target", "A cluster to load instead of --endpoints; NAME=@CONTEXT uses a context",
          metavar="NAME=URLS", repeats=True),
-    number("rounds", f"Turns of each target  [1; {ROUNDS_TO_COMPARE} in a comparison]", None, 1),
+    number("rounds", f"Measurements of each target  [1; {ROUNDS_TO_COMPARE} in a comparison]",
+           None, 1),
     *_OUTPUT,
     switch("verify", "Check each response and event, and read the keys back at the end"),
     switch("keep", "Leave the keys in the store, and use those that an earlier --keep has left"),
@@ -102,7 +103,7 @@ def run_command(args: Args) -> int:
     """
     from kvnode.loadgen.objectives import parse_objectives
     from kvnode.loadgen.results import Case
-    from kvnode.loadgen.runner import overview, take_turns
+    from kvnode.loadgen.runner import overview, run_rounds
     from kvnode.loadgen.workload import read_workload
 
     targets = _targets(args)
@@ -115,7 +116,7 @@ def run_command(args: Args) -> int:
     def measure(sandboxes: Sequence[Sandbox], run: Run) -> None:
         run.cases = [Case(workload) for workload in workloads]
         for case in run.cases:
-            take_turns(sandboxes, case, rounds)
+            run_rounds(sandboxes, case, rounds)
 
     return _measure(args, targets, measure)
 
@@ -260,7 +261,7 @@ def _measure(
             view.say("finishing" if args.keep else "removing the keys")
     finally:
         run.leftovers = [sandbox.leftover for sandbox in sandboxes if sandbox.leftover]
-        if run.capacities or any(case.turns for case in run.cases):
+        if run.capacities or any(case.measurements for case in run.cases):
             status = _present(args, run)
         else:
             for text in run.leftovers:

@@ -22,8 +22,8 @@ _NAMES = {
     "Alarm": {"member_id": "memberID"},
     "AuthStatusResult": {"auth_revision": "authRevision"},
     "DowngradeInfo": {"target_version": "targetVersion"},
-    "Member": {"id": "ID", "peer_urls": "peerURLs", "client_urls": "clientURLs",
-               "is_learner": "isLearner", "zmq_urls": "zmqURLs"},
+    "MemberInfo": {"id": "ID", "peer_urls": "peerURLs", "client_urls": "clientURLs",
+                   "is_learner": "isLearner", "zmq_urls": "zmqURLs"},
     "MemberVersion": {"id": "ID"},
     "Permission": {"type": "permType"},
     "RoleResult": {"permissions": "perm"},
@@ -141,8 +141,8 @@ _LABELS = {
     "LeasesResult": {"leases": ""},
     "LeaseStatus": {"id": "ID"},
     "MembersResult": {"members": ""},
-    "Member": {"id": "ID", "name": "Name", "peer_urls": "PeerURL", "client_urls": "ClientURL",
-               "is_learner": "IsLearner"},
+    "MemberInfo": {"id": "ID", "name": "Name", "peer_urls": "PeerURL", "client_urls": "ClientURL",
+                   "is_learner": "IsLearner"},
     "AlarmResult": {"alarms": ""},
     "Alarm": {"member_id": "MemberID", "alarm": "AlarmType"},
     "RoleResult": {"permissions": ""},
@@ -171,13 +171,13 @@ def _show_fields(result: Any, as_hex: bool, prefix: str = "") -> None:
                 write_line(f'"{prefix}{label}" : {_field_text(kind, name, item, as_hex)}')
     if kind == "RolesResult":
         write_line(" ".join(['"Roles" :', *map(quote, result.roles)]))
-    elif kind in ("Member", "Alarm"):
+    elif kind in ("MemberInfo", "Alarm"):
         write_line("")
 
 
 def _field_text(kind: str, name: str, value: Any, as_hex: bool) -> str:
     if as_hex and name in ("id", "cluster_id", "member_id", "lease"):
-        return f"{value:x}" if kind in ("Header", "Member", "Alarm") else f"{value:016x}"
+        return f"{value:x}" if kind in ("Header", "MemberInfo", "Alarm") else f"{value:016x}"
     if name in _ENUM_FIELDS:
         return f" {value}" if kind == "Permission" else value   # etcdctl prints the extra space
     return quote(value) if isinstance(value, (bytes, str)) else go_text(value)

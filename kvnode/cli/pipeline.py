@@ -40,7 +40,7 @@ if TYPE_CHECKING:
     from kvnode.cli.pipeline_output import Display
     from kvnode.client.client import Client
     from kvnode.pipeline import Files, Plan, Result, Usage
-    from kvnode.pipeline.archives import Archive
+    from kvnode.pipeline.archives import RecordedPast
 
 _CALL_SECONDS = 30.0
 _A_WHEN = "a revision, or a time such as 2027-01-05T12:00Z or 2h (ago)"
@@ -424,7 +424,7 @@ def _session(args: Args) -> Iterator[tuple[Client, Display]]:
 
 
 @contextmanager
-def _reading(args: Args) -> Iterator[tuple[Client | Archive, Display]]:
+def _reading(args: Args) -> Iterator[tuple[Client | RecordedPast, Display]]:
     """Like `_session`, but opens --archive instead of a connection if it is given."""
     with _display(args) as display, ExitStack() as stack:
         archive = open_source(args, display.progress)
@@ -464,7 +464,7 @@ def _parse_revisions(text: str) -> range:
 
 
 def _plan_import(
-    args: Args, client: Client | Archive, display: Display, revision: When = 0
+    args: Args, client: Client | RecordedPast, display: Display, revision: When = 0
 ) -> Plan:
     from kvnode import pipeline
 

@@ -56,10 +56,10 @@ def recover(args: Args) -> None:
             "differ, use --force (see docs/operations.md)",
         )
     for s in (best, *others):
-        mark = "continues" if s is best else "fenced"
+        fate = "continues" if s is best else "fenced"
         write_line(
             f"{s.path}: member {s.member:x} ({s.name}), log ends at entry {s.last_index} "
-            f"of term {s.last_term}, known committed {s.commit}: {mark}"
+            f"of term {s.last_term}, known committed {s.commit}: {fate}"
         )
     for s in old:
         write_line(f"{s.path} is an older copy: it may lack writes that member {s.member:x} has "

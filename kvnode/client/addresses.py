@@ -4,7 +4,7 @@ One DNS name may stand for several members. A frozen member still accepts TCP co
 the link can tell that an address has failed. Caller: `link`.
 
 Invariants:
-  1. A name is looked up again whenever its turn starts.
+  1. A name is looked up again each time that the link moves on to it.
   2. A lookup outlives the connection attempt that started it, and the next attempt uses its result.
      So slow DNS delays the first connection, but doesn't prevent it.
 """

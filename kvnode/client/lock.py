@@ -82,7 +82,7 @@ class AsyncLock(ClientPart):
         self._lease: AsyncLease | None = None
         self._waits_for: AsyncWatch | None = None
         self._watching: asyncio.Task[None] | None = None    # watches the key while it is held
-        self._turn = asyncio.Lock()     # held by the task that holds or is acquiring the lock
+        self._mutex = asyncio.Lock()     # held by the task that holds or is acquiring the lock
         self._held_by_parent = False
 
     @property
@@ -126,7 +126,7 @@ class AsyncLock(ClientPart):
         deadline = None if timeout is None else self._link.loop.time() + timeout
         try:
             async with asyncio.timeout_at(deadline):
-                await self._turn.acquire()
+                await self._mutex.acquire()
         except TimeoutError:
             return False
         try:
@@ -161,7 +161,7 @@ class AsyncLock(ClientPart):
         try:
             await self._drop()
         finally:
-            self._turn.release()
+            self._mutex.release()
 
     async def _drop(self) -> None:
         self.revision = 0
@@ -177,7 +177,7 @@ class AsyncLock(ClientPart):
         self._held_by_parent = self.revision != 0
         self.revision = 0
         self._lease = self._waits_for = self._watching = None
-        self._turn = asyncio.Lock()
+        self._mutex = asyncio.Lock()
         self._watches, self._link = watches, watches.link
 
     async def _compete(self, deadline: float | None) -> None:

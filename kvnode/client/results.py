@@ -272,7 +272,7 @@ class LeasesResult(Response):
 # --- members --------------------------------------------------------------------------------------
 
 
-class Member(Result, numbers=(1, 2, 3, 4, 5, 1000)):
+class MemberInfo(Result, numbers=(1, 2, 3, 4, 5, 1000)):
     """A member. `name` is empty until it has started. `zmq_urls` are its native endpoints."""
 
     id: Unsigned
@@ -286,14 +286,14 @@ class Member(Result, numbers=(1, 2, 3, 4, 5, 1000)):
 class MembersResult(Response):
     """All members. For a membership change, these are the members after it."""
 
-    members: list[Member]
+    members: list[MemberInfo]
 
 
 class MemberAddResult(Response):
     """The new member, and all members."""
 
-    member: Member
-    members: list[Member]
+    member: MemberInfo
+    members: list[MemberInfo]
 
 
 class Alarm(Result):

@@ -26,7 +26,7 @@ BASE_PORTS = range(4000, 9000, 50)
 """These are below the ephemeral ports, so no connection takes the port of a killed member."""
 
 
-class QuietMember(dev.Member):
+class QuietMember(dev.MemberProcess):
     """A member that keeps the end of its log instead of printing it."""
 
     def __init__(self, plan: dev.Plan, number: int) -> None:

@@ -194,7 +194,7 @@ async def _read_frames(
     joiner = frames.Joiner()
     with suppress(OSError, asyncio.IncompleteReadError):
         left = GREETING_BYTES
-        while left and (part := await source.read(left)):   # The peers take turns to send parts.
+        while left and (part := await source.read(left)):   # The peers send parts alternately.
             target.write(part)
             left -= len(part)
         parts = []

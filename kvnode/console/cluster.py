@@ -17,7 +17,7 @@ from threading import Lock
 from kvnode.base.errors import KvnodeError, UnavailableError
 from kvnode.client.client import Client
 from kvnode.client.credentials import Credentials
-from kvnode.client.results import Member, StatusResult
+from kvnode.client.results import MemberInfo, StatusResult
 from kvnode.console.access import PROBE_SECONDS, Json
 from kvnode.console.traffic import Metrics, Traffic, maybe_fetch_metrics
 
@@ -29,7 +29,7 @@ class _Probe:
     url: str
     status: StatusResult | None = None
     error: KvnodeError | None = None
-    members: list[Member] = field(default_factory=list)
+    members: list[MemberInfo] = field(default_factory=list)
     metrics: Metrics | None = None
 
 
@@ -44,7 +44,7 @@ class Cluster:
         self._connect = connect
         self._credentials = credentials
         self._clients: dict[str, Client] = {}
-        self._members: list[Member] = []
+        self._members: list[MemberInfo] = []
         self._traffic = Traffic()
         self._lock = Lock()
 
@@ -83,7 +83,7 @@ class Cluster:
                 "backup_age": min((one.backup_age_seconds for one in metrics.values()
                                    if one.backup_age_seconds is not None), default=None)}
 
-    def _advertised(self, member: Member) -> list[str]:
+    def _advertised(self, member: MemberInfo) -> list[str]:
         urls = member.zmq_urls if self._scheme == "tcp" else member.client_urls
         return [url for url in urls if re.fullmatch(rf"{self._scheme}://[^@,/]+:\d+", url)]
 

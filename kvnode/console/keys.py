@@ -34,7 +34,7 @@ class _Entry(NamedTuple):
     keys: int
 
 
-class Keys:
+class KeyBrowser:
     """`since` makes a method return a short response if nothing has changed after that revision."""
 
     def __init__(self, client: Client, access: Access) -> None:

@@ -44,7 +44,7 @@ from kvnode.console.access import Access, Json
 from kvnode.console.cluster import Cluster
 from kvnode.console.edits import Edits
 from kvnode.console.history import History
-from kvnode.console.keys import Keys
+from kvnode.console.keys import KeyBrowser
 from kvnode.console.leases import Leases
 from kvnode.console.names import Key, key_of
 
@@ -92,7 +92,7 @@ class Console:
         self._urls = [*dict.fromkeys(endpoint.url for endpoint in client.endpoints)]
         self._access = Access(client, user)
         self._cluster = Cluster(self._urls, connect, credentials)
-        keys, history = Keys(client, self._access), History(client, self._access)
+        keys, history = KeyBrowser(client, self._access), History(client, self._access)
         leases, edits = Leases(client, self._access), Edits(client)
         methods: dict[str, list[Callable[..., Json | BinaryIO]]] = {
             "GET": [self.session, keys.folder, keys.key, keys.search, history.revisions,

@@ -1,8 +1,8 @@
 """`kvnode bench`: the load generator for kvnode and any etcd. See docs/load-testing.md.
 
-A `workload` says what to send, and a `target` is where it goes. A `turn` runs one workload on one
-target, with the compiled loop in _core/loadgen. The `runner` lets targets take turns, and collects
-their `results`, which `summary` prepares for the `terminal` and the `report`.
+A `workload` says what to send, and a `target` is where it goes. A `measurement` runs one workload
+on one target, with the compiled loop in _core/loadgen. The `runner` lets targets alternate, and
+collects their `results`, which `summary` prepares for the `terminal` and the `report`.
 """
 
 from kvnode.base.extras import need

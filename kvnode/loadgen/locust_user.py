@@ -25,10 +25,10 @@ from locust.runners import MasterRunner, WorkerRunner
 
 from kvnode._core.loadgen.tally import UNANSWERED
 from kvnode.base.errors import KvnodeError
+from kvnode.loadgen.measurement import Observer
 from kvnode.loadgen.recorder import Errors, Recorder
 from kvnode.loadgen.sandbox import PARENT_PREFIX, Sandbox
 from kvnode.loadgen.target import Target
-from kvnode.loadgen.turn import Observer
 from kvnode.loadgen.workload import Workload, read_workload
 
 YEAR_SECONDS = 365 * 24 * 3600
@@ -116,10 +116,10 @@ class WorkloadUser(User):
                 workload.seed += runner.worker_index
             with Sandbox(self.target(), self._reporter, parent=self.prefix, verify=self.verify,
                          compact=self.compact) as sandbox:
-                turn = sandbox.run(workload)
-            for text in (*turn.notes, sandbox.leftover):
+                measurement = sandbox.run(workload)
+            for text in (*measurement.notes, sandbox.leftover):
                 log.info(text)
-            for text in turn.findings:
+            for text in measurement.findings:
                 self._reporter.fire("verify", error=text)
         except KvnodeError as error:
             log.error(error)

@@ -9,7 +9,7 @@ from typing import NamedTuple
 
 from kvnode.base.durations import parse_duration
 from kvnode.base.errors import ConfigError
-from kvnode.loadgen.results import ALL, Figures, Turn, over_rounds
+from kvnode.loadgen.results import ALL, Figures, Measurement, over_rounds
 from kvnode.loadgen.workload import Workload
 
 _SIGNS = {"<": operator.lt, "<=": operator.le, ">": operator.gt, ">=": operator.ge}
@@ -72,21 +72,21 @@ def _parse(text: str) -> Objective:
                           "rate>5000, or put:p99<10ms for one operation") from None
 
 
-def misses(objectives: Sequence[Objective], turns: Sequence[Turn]) -> list[str]:
-    """Describes each objective that a target's turns missed.
+def misses(objectives: Sequence[Objective], measurements: Sequence[Measurement]) -> list[str]:
+    """Describes each objective that a target's measurements missed.
 
     A failed request has no latency. So no request may fail, unless an objective allows errors.
     """
-    names = turns[0].operations
+    names = measurements[0].operations
     found = []
     for objective in objectives:
         if objective.operation in names:
-            value, text = objective.value(over_rounds(turns, objective.operation))
+            value, text = objective.value(over_rounds(measurements, objective.operation))
             if not _SIGNS[objective.sign](value, objective.bound):
                 found.append(f"{objective.text} ({text})")
     may_fail = {objective.operation for objective in objectives if objective.measure == "errors"}
     if objectives and ALL not in may_fail:
-        failed = sum(turn.operations[name].failed
-                     for turn in turns for name in names.keys() - may_fail - {ALL})
+        failed = sum(measurement.operations[name].failed
+                     for measurement in measurements for name in names.keys() - may_fail - {ALL})
         found += [f"no errors ({failed:,})"] if failed else []
     return found

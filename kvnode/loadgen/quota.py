@@ -95,7 +95,7 @@ class Quota:
             if enough:
                 return allowed
             self._claim(kept + 1)           # the others count this run, and shrink their shares
-            time.sleep(random.random())     # so that runs that began together take turns
+            time.sleep(random.random())     # so that runs that began together drift apart
         return self._share(kept, 0, least)[0]
 
     def renew(self, kept: int, held: int, least: int = 0) -> int:

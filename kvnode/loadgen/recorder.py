@@ -1,4 +1,4 @@
-"""Turns the send loop's samples into histograms and a timeline, in a fixed amount of memory."""
+"""Turns the send loop's samples into histograms and a time series, in a fixed amount of memory."""
 
 from __future__ import annotations
 
@@ -65,11 +65,11 @@ class _Totals:
 
 
 class Recorder:
-    """The figures of one turn so far. `names` lists the operations by their numbers."""
+    """The figures of one measurement so far. `names` lists the operations by their numbers."""
 
     def __init__(self, workload: Workload) -> None:
         self.names = workload.names
-        self.timeline: list[Point] = []
+        self.series: list[Point] = []
         self.count = self.failed = 0
         self._totals = [_Totals(counts_keys=name == WATCH) for name in self.names]
         self._after_end = [np.empty(0, SAMPLE)]
@@ -92,9 +92,9 @@ class Recorder:
             self.failed += count
 
     def add_point(self, seconds: float, samples: np.ndarray, errors: Errors) -> None:
-        """Extends the timeline to `seconds`. The points of a long run cover several intervals."""
+        """Extends the series to `seconds`. The points of a long run cover several intervals."""
         count, p99 = self._count_and_p99(samples)
-        points = self.timeline
+        points = self.series
         rate = count / (seconds - (points[-1].seconds if points else 0))
         points.append(Point(seconds, rate, p99, sum(errors.values())))
         if self._intervals % self._intervals_per_point:
@@ -107,9 +107,9 @@ class Recorder:
 
     def add_to_last_point(self, samples: np.ndarray, errors: Errors) -> None:
         """Adds what follows the load's end. As a point, it would look like a drop in throughput."""
-        last = self.timeline[-1]
+        last = self.series[-1]
         p99 = max(last.p99 or 0, self._count_and_p99(samples)[1] or 0) or None
-        self.timeline[-1] = last._replace(p99=p99, errors=last.errors + sum(errors.values()))
+        self.series[-1] = last._replace(p99=p99, errors=last.errors + sum(errors.values()))
 
     def _count_and_p99(self, samples: np.ndarray) -> tuple[int, float | None]:
         samples = samples.compress(self._in_all[samples["operation"]])
@@ -121,10 +121,10 @@ class Recorder:
 
     def _join(self, index: int) -> None:
         """Joins a point with the next. The worse p99 stays, so that a spike remains visible."""
-        start = self.timeline[index - 1].seconds if index else 0
-        a, b = self.timeline[index : index + 2]
+        start = self.series[index - 1].seconds if index else 0
+        a, b = self.series[index : index + 2]
         count = a.rate * (a.seconds - start) + b.rate * (b.seconds - a.seconds)
-        self.timeline[index : index + 2] = [Point(
+        self.series[index : index + 2] = [Point(
             b.seconds, count / (b.seconds - start), max(a.p99 or 0, b.p99 or 0) or None,
             a.errors + b.errors)]
 

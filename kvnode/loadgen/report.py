@@ -28,7 +28,8 @@ def render(run: Run) -> str:
     """Returns the page. Of a sweep's steps, only the highest that passed get their own charts."""
     colours = dict(zip(run.targets, itertools.cycle(qualitative.D3)))
     best = {capacity.load for capacity in run.capacities.values()}
-    cases = [case for case in run.cases if case.turns and (not case.load or case.load in best)]
+    cases = [case for case in run.cases
+             if case.measurements and (not case.load or case.load in best)]
     sections = [(summary.title(case), [_by_percentile(case, colours), *_over_time(case, colours)])
                 for case in cases]
     if run.capacities:
@@ -53,8 +54,8 @@ def _chart(title: str, x_axis: Mapping[str, Any], y_axis: Mapping[str, Any]) -> 
 
 def _by_percentile(case: Case, colours: Mapping[str, str]) -> go.Figure:
     chart = _chart("Latency by percentile", _PERCENTILE_AXIS, _LATENCY_AXIS)
-    for target, turns in case.turns.items():
-        total = over_rounds(turns, ALL)
+    for target, measurements in case.measurements.items():
+        total = over_rounds(measurements, ALL)
         nines = np.linspace(0.01, min(np.log10(total.count + total.failed + 1), 5), 100)
         percentiles = (100 - 100 / 10**nines).tolist()
         chart.add_scatter(
@@ -70,10 +71,11 @@ def _over_time(case: Case, colours: Mapping[str, str]) -> list[go.Figure]:
     rates = _chart(
         "Throughput over time", time_axis, {"title": "per second", "rangemode": "tozero"})
     tails = _chart("p99 over time", time_axis, _LATENCY_AXIS)
-    length = max(turn.operations[ALL].seconds for turns in case.turns.values() for turn in turns)
-    for target, turns in case.turns.items():
-        for number, turn in enumerate(turns):
-            start, points = number * length, turn.timeline
+    length = max(one.operations[ALL].seconds
+                 for measurements in case.measurements.values() for one in measurements)
+    for target, measurements in case.measurements.items():
+        for number, measurement in enumerate(measurements):
+            start, points = number * length, measurement.series
             line = {"x": [start + point.seconds for point in points], "name": escape(target),
                     "legendgroup": target, "showlegend": not number, "line_color": colours[target],
                     "mode": "lines+markers", "marker_size": 3}
@@ -85,11 +87,11 @@ def _over_time(case: Case, colours: Mapping[str, str]) -> list[go.Figure]:
                     y=[point.rate for point in failed], name=f"errors of {escape(target)}",
                     text=[f"{point.errors:,} errors" for point in failed], mode="markers",
                     marker={"symbol": "x", "color": "crimson", "size": 9})
-            for at, seconds in turn.gaps:
+            for at, seconds in measurement.gaps:
                 rates.add_shape(
                     type="rect", x0=start + at, x1=start + at + seconds, yref="paper", y0=0, y1=1,
                     fillcolor=colours[target], opacity=0.15, line_width=0)
-    for number in range(1, max(map(len, case.turns.values()))):
+    for number in range(1, max(map(len, case.measurements.values()))):
         for chart in (rates, tails):
             chart.add_vline(
                 number * length, line={"color": "gray", "dash": "dot", "width": 1},
@@ -102,8 +104,8 @@ def _by_load(run: Run, colours: Mapping[str, str]) -> go.Figure:
     unit = next(iter(run.capacities.values())).unit
     chart = _chart("p99 by load", {"title": unit, "rangemode": "tozero"}, _LATENCY_AXIS)
     for target, capacity in run.capacities.items():
-        steps = sorted((case.load, over_rounds(case.turns[target], ALL).latency(99) * 1000)
-                       for case in run.cases if target in case.turns)
+        steps = sorted((case.load, over_rounds(case.measurements[target], ALL).latency(99) * 1000)
+                       for case in run.cases if target in case.measurements)
         chart.add_scatter(x=[load for load, _ in steps], y=[p99 for _, p99 in steps],
                           name=escape(target), line_color=colours[target], mode="lines+markers")
         chart.add_vline(capacity.load, line={"color": colours[target], "dash": "dot"})

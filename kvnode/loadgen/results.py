@@ -84,7 +84,8 @@ def combine(parts: Sequence[Figures], seconds: float) -> Figures:
 class Point(NamedTuple):
     """All requests of a short interval that ends at `seconds`.
 
-    The `p99` and `errors` of a turn's last point include the requests that ended after the load.
+    The `p99` and `errors` of a measurement's last point include the requests that ended after the
+    load.
     """
 
     seconds: float
@@ -93,11 +94,11 @@ class Point(NamedTuple):
     errors: int
 
 
-class Turn(Struct):
+class Measurement(Struct):
     """One workload on one target, after the warm-up."""
 
     operations: dict[str, Figures]
-    timeline: list[Point]
+    series: list[Point]
     gaps: list[tuple[float, float]]
     """The start and length of each long time in which requests waited and none succeeded."""
     longest_gap: float
@@ -117,21 +118,21 @@ class Turn(Struct):
         return any(text.startswith(WRONG) for text in errors + self.findings)
 
 
-def over_rounds(turns: Sequence[Turn], operation: str) -> Figures:
-    """Returns an operation's figures over all turns of a target."""
-    parts = [turn.operations[operation] for turn in turns if operation in turn.operations]
+def over_rounds(measurements: Sequence[Measurement], operation: str) -> Figures:
+    """Returns an operation's figures over all measurements of a target."""
+    parts = [one.operations[operation] for one in measurements if operation in one.operations]
     return combine(parts, sum(part.seconds for part in parts))
 
 
 class Case(Struct):
-    """One workload, and the turns of each target."""
+    """One workload, and the measurements of each target."""
 
     workload: Workload
-    turns: dict[str, list[Turn]] = field(default_factory=dict)
+    measurements: dict[str, list[Measurement]] = field(default_factory=dict)
     load: int = 0
     """In a sweep, the number of nodes or the rate."""
     paired: bool = True
-    """Whether the targets took turns, so that their rounds belong together."""
+    """Whether the targets alternated, so that their rounds belong together."""
 
 
 class Capacity(Struct):
@@ -197,9 +198,10 @@ def merge_runs(runs: dict[str, Run]) -> Run:
                 (case.workload.name, case.load), Case(case.workload, {}, case.load, paired=False))
             different = [name for name in Workload.__struct_fields__
                          if getattr(case.workload, name) != getattr(first.workload, name)]
-            for name, turns in case.turns.items():
-                first.turns[names[name]] = turns
+            for name, measurements in case.measurements.items():
+                first.measurements[names[name]] = measurements
                 if different:
-                    turns[0].notes.append(f"Its workload differs in: {', '.join(different)}.")
+                    measurements[0].notes.append(
+                        f"Its workload differs in: {', '.join(different)}.")
     merged.cases = list(cases.values())
     return merged

@@ -1,4 +1,4 @@
-"""Lets targets take turns: for some rounds of one workload, or in a search for the highest load.
+"""Lets targets alternate: for some rounds of one workload, or in a search for the highest load.
 
 A machine's speed drifts. So the targets alternate, in the opposite order in every other round.
 """
@@ -28,19 +28,19 @@ OVERVIEW_SECONDS = 3.0
 
 
 def overview(targets: int, rounds: int, **changes: Any) -> list[Workload]:
-    """Returns short versions of the basic workloads. Their turns share the time and the bytes."""
-    turns = targets * rounds
-    seconds = max(OVERVIEW_SECONDS / turns, 0.5)
+    """Returns short versions of the basic workloads. They share the time and the bytes."""
+    measurements = targets * rounds
+    seconds = max(OVERVIEW_SECONDS / measurements, 0.5)
     workloads = []
     for name, mib in OVERVIEW_MIB.items():
-        short = {"count": OVERVIEW_KEYS // targets, "max_written": mib * MIB // turns}
+        short = {"count": OVERVIEW_KEYS // targets, "max_written": mib * MIB // measurements}
         timing = {} if "total" in changes else {"duration": seconds, "warm_up": seconds / 6}
         workloads.append(read_workload(name, **{**short, **timing, **changes}))
     return workloads
 
 
-def take_turns(sandboxes: Sequence[Sandbox], case: Case, rounds: int) -> None:
-    """Adds `rounds` turns of each target to a case. Errors: those of `Sandbox.run`."""
+def run_rounds(sandboxes: Sequence[Sandbox], case: Case, rounds: int) -> None:
+    """Adds `rounds` measurements of each target to a case. Errors: those of `Sandbox.run`."""
     workload = case.workload
     for sandbox in sandboxes:
         if not sandbox.observer.stopped:
@@ -48,8 +48,8 @@ def take_turns(sandboxes: Sequence[Sandbox], case: Case, rounds: int) -> None:
     for number in range(rounds):
         for sandbox in reversed(sandboxes) if number % 2 else sandboxes:
             if not sandbox.observer.stopped:
-                turn = sandbox.run(replace(workload, seed=workload.seed + number))
-                case.turns.setdefault(sandbox.target.name, []).append(turn)
+                measurement = sandbox.run(replace(workload, seed=workload.seed + number))
+                case.measurements.setdefault(sandbox.target.name, []).append(measurement)
                 if all(operation.kind != "compact" for operation in workload.operations.values()):
                     sandbox.free_history()
 
@@ -111,13 +111,14 @@ def _try_load(sandbox: Sandbox, case: Case, objectives: Sequence[Objective], rou
     """Returns why the target does not carry this load, or "" if it does."""
     no_room = "the quota was the limit, so it may carry more"
     try:
-        take_turns([sandbox], case, rounds)
+        run_rounds([sandbox], case, rounds)
     except QuotaError:
         return no_room
-    turns = case.turns.get(sandbox.target.name, [])
-    if any(turn.reached_quota for turn in turns):
+    measurements = case.measurements.get(sandbox.target.name, [])
+    if any(measurement.reached_quota for measurement in measurements):
         return no_room
-    if not turns or not (missed := misses(objectives, turns)):
+    if not measurements or not (missed := misses(objectives, measurements)):
         return ""
-    doubt = ", but the generator was the limit" if any(t.generator_limited for t in turns) else ""
+    limited = any(one.generator_limited for one in measurements)
+    doubt = ", but the generator was the limit" if limited else ""
     return f"it missed {', '.join(missed)}{doubt}"

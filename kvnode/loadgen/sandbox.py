@@ -33,11 +33,11 @@ from kvnode.base.limits import MIB
 from kvnode.client.conditions import put, version
 from kvnode.client.messages import range_request
 from kvnode.loadgen.connections import reserve_descriptors
+from kvnode.loadgen.measurement import Load, Observer
 from kvnode.loadgen.quota import COMMIT_SECONDS, QUOTA_PART, Quota, QuotaError
-from kvnode.loadgen.results import ALL, Turn
+from kvnode.loadgen.results import ALL, Measurement
 from kvnode.loadgen.target import Target
-from kvnode.loadgen.turn import Load, Observer
-from kvnode.loadgen.workload import Keys, Operation, Workload
+from kvnode.loadgen.workload import KeyShape, Operation, Workload
 
 PARENT_PREFIX = "/kvnode-bench/"
 PRELOAD_TXN_OPS = 100
@@ -79,7 +79,7 @@ class Sandbox:
         self._compact = compact
         self._keep = keep
         self._has_sent = False
-        self._shapes: dict[str, Keys] = {}
+        self._shapes: dict[str, KeyShape] = {}
         self._keys: dict[str, KeySet] = {}
 
     def __enter__(self) -> Self:
@@ -165,21 +165,21 @@ class Sandbox:
             while len(leases) < shape.leases and not self.observer.stopped:
                 leases.append(self._client.grant(LEASE_SECONDS).id)
             if name in needed and not self.observer.stopped:
-                turn = self._load_keys(workload, name, needed[name])
-                if turn.reached_quota:
+                measurement = self._load_keys(workload, name, needed[name])
+                if measurement.reached_quota:
                     raise too_large
-                for text in turn.operations[ALL].errors:
+                for text in measurement.operations[ALL].errors:
                     raise CallerError(f"loading the keys into {self.target.name} failed: {text}")
         self._shapes = workload.keys
 
-    def _key_set(self, name: str, shape: Keys) -> KeySet:
+    def _key_set(self, name: str, shape: KeyShape) -> KeySet:
         if self._keep:      # keys of another shape stay beside these
             sizes = shape.count, shape.key_size, shape.value_sizes, shape.preload, shape.leases
             name += f"-{zlib.crc32(repr(sizes).encode()):08x}"
         return KeySet(f"{self.prefix}{name}/".encode(), shape.count, shape.key_size,
                       shape.value_sizes, self._verify)
 
-    def _read(self, keys: KeySet, shape: Keys) -> Iterator[bytes]:
+    def _read(self, keys: KeySet, shape: KeyShape) -> Iterator[bytes]:
         """Yields RangeResponses with all keys of a set. Only verification needs their values."""
         stored = self._client.range(keys.prefix, prefix=True, count_only=True).count
         each = keys.key_bytes + shape.value_sizes[1] * self._verify
@@ -187,11 +187,12 @@ class Sandbox:
             body = range_request(prefix, prefix + b"\xff", keys_only=not self._verify)
             yield self._client.call(Kind.RANGE, body)
 
-    def _load_keys(self, workload: Workload, name: str, needed_bytes: int) -> Turn:
-        """Writes each key of a set. Returns the last turn, which says why it could not go on.
+    def _load_keys(self, workload: Workload, name: str, needed_bytes: int) -> Measurement:
+        """Writes each key of a set. Returns the last measurement, which says why it ended.
 
-        A run that can't see the others must not take all the room at once, so it takes many turns.
-        A turn is repeated if only some writes fail, as they do when a member dies.
+        A run that can't see the others must not take all the room at once, so it takes many
+        measurements. A measurement is repeated if only some writes fail, as they do when a member
+        dies.
         """
         preload, shape = _preload(workload, name), workload.keys[name]
         self.observer.on_start(self.target.name, preload, preloading=True)
@@ -201,37 +202,38 @@ class Sandbox:
         while True:
             least = (needed_bytes * (1 - done / preload.total) if self._quota.sees_others()
                      else request_bytes)
-            turn = self._load(replace(preload, total=preload.total - done), done).run(
+            measurement = self._load(replace(preload, total=preload.total - done), done).run(
                 self.observer, ceil(least))
-            writes = turn.operations[ALL]
-            if not writes.count or turn.is_wrong or self.observer.stopped:
-                return turn
+            writes = measurement.operations[ALL]
+            if not writes.count or measurement.is_wrong or self.observer.stopped:
+                return measurement
             if writes.failed and attempts < ATTEMPTS:
                 attempts += 1
-            elif turn.reached_quota and not writes.failed:
+            elif measurement.reached_quota and not writes.failed:
                 done += writes.count
             else:
-                return turn
+                return measurement
 
-    def run(self, workload: Workload) -> Turn:
-        """Prepares and runs one turn. Errors: those of `prepare`."""
+    def run(self, workload: Workload) -> Measurement:
+        """Prepares and runs one measurement. Errors: those of `prepare`."""
         self.prepare(workload)
         allowed = {name: operation for name, operation in workload.operations.items()
                    if operation.kind != "compact" or self._compact}
         sent = replace(workload, operations=allowed)
         self.observer.on_start(self.target.name, sent, preloading=False)
         load = self._load(sent)
-        turn = load.run(self.observer)
+        measurement = load.run(self.observer)
         if allowed != workload.operations:
-            turn.notes.append("Compactions were left out. --compact allows them.")
+            measurement.notes.append("Compactions were left out. --compact allows them.")
         if self._verify and not self.observer.stopped:
-            if any(INCOMPLETE in figures.errors for figures in turn.operations.values()):
-                turn.findings.append("some events did not arrive, so they could not be checked")
+            if any(INCOMPLETE in figures.errors for figures in measurement.operations.values()):
+                measurement.findings.append(
+                    "some events did not arrive, so they could not be checked")
             try:
-                turn.findings += [WRONG + text for text in self._check_store(load) if text]
+                measurement.findings += [WRONG + text for text in self._check_store(load) if text]
             except KvnodeError as error:
-                turn.findings.append(f"the keys could not be read back: {error}")
-        return turn
+                measurement.findings.append(f"the keys could not be read back: {error}")
+        return measurement
 
     def _check_store(self, load: Load) -> Iterator[str | None]:
         """Finds acknowledged writes and renewals that were not executed, and incomplete events."""

@@ -10,7 +10,7 @@ from typing import NamedTuple
 import numpy as np
 
 from kvnode.loadgen.objectives import Objective, misses, parse_objectives
-from kvnode.loadgen.results import ALL, Case, Run, Turn, over_rounds
+from kvnode.loadgen.results import ALL, Case, Measurement, Run, over_rounds
 from kvnode.loadgen.workload import PROGRESS, WATCH
 
 COLUMNS = ("p50", "p99", "p99.9", "max")
@@ -57,7 +57,8 @@ def title(case: Case) -> str:
 def _operations(run: Run) -> Iterator[tuple[Case, str, str]]:
     """Yields the case, the name and the label of each operation that gets a row."""
     for case in run.cases:
-        names = list({name: 0 for turns in case.turns.values() for name in turns[0].operations})
+        names = list({name: 0 for measurements in case.measurements.values()
+                      for name in measurements[0].operations})
         if case.load:
             yield case, ALL, title(case)
             continue
@@ -74,10 +75,10 @@ def tables(run: Run) -> list[Table]:
     """Returns the figures, the ratios between targets, and the errors, if there are any."""
     figures, compared, errors = [], [], []
     for case, name, label in _operations(run):
-        present = {target: turns for target, turns in case.turns.items()
-                   if name in turns[0].operations}
-        for target, turns in present.items():
-            total = over_rounds(turns, name)
+        present = {target: measurements for target, measurements in case.measurements.items()
+                   if name in measurements[0].operations}
+        for target, measurements in present.items():
+            total = over_rounds(measurements, name)
             figures.append([
                 label, target, figure(total.rate),
                 figure(total.key_rate) if total.keys > total.count else "",
@@ -87,7 +88,8 @@ def tables(run: Run) -> list[Table]:
                 errors += [[label, target, text, f"{n:,}"] for text, n in total.errors.items()]
             first = next(iter(present))
             if target != first and not case.load:
-                columns = zip(_measures(turns, name), _measures(present[first], name), strict=True)
+                columns = zip(_measures(measurements, name), _measures(present[first], name),
+                              strict=True)
                 compared.append([label, f"{target} / {first}",
                                  *(spread(ratios(*pair, case.paired), "×") for pair in columns)])
     if len(run.targets) == 1:
@@ -104,11 +106,11 @@ def tables(run: Run) -> list[Table]:
 
 
 def _has_single_round(case: Case) -> bool:
-    return any(len(turns) == 1 for turns in case.turns.values())
+    return any(len(measurements) == 1 for measurements in case.measurements.values())
 
 
-def _measures(turns: Sequence[Turn], name: str) -> tuple[list[float], list[float]]:
-    rounds = [turn.operations[name] for turn in turns]
+def _measures(measurements: Sequence[Measurement], name: str) -> tuple[list[float], list[float]]:
+    rounds = [measurement.operations[name] for measurement in measurements]
     return [one.rate for one in rounds], [one.latency(99) for one in rounds]
 
 
@@ -122,23 +124,23 @@ def notes(run: Run) -> list[str]:
     """Returns what a reader must know to trust the figures."""
     places: dict[str, dict[str, None]] = {}
     for case in run.cases:
-        for target, turns in case.turns.items():
+        for target, measurements in case.measurements.items():
             place = f"{title(case)} on {target}" if len(run.targets) > 1 else title(case)
-            for text in _notes_of(turns):
+            for text in _notes_of(measurements):
                 places.setdefault(text, {})[place] = None
-        if len(case.turns) > 1 and not case.load and _has_single_round(case):
+        if len(case.measurements) > 1 and not case.load and _has_single_round(case):
             places.setdefault("A single round shows no spread, so a difference may be chance. "
                               "Measure with --rounds 3 or more.", {})[title(case)] = None
     return [f"{text} ({'; '.join(where)})" for text, where in places.items()]
 
 
-def _notes_of(turns: Sequence[Turn]) -> Iterator[str]:
-    for number, turn in enumerate(turns, 1):
-        yield from turn.notes
-        for start, length in sorted(turn.gaps, key=lambda gap: -gap[1])[:GAPS_SHOWN]:
+def _notes_of(measurements: Sequence[Measurement]) -> Iterator[str]:
+    for number, measurement in enumerate(measurements, 1):
+        yield from measurement.notes
+        for start, length in sorted(measurement.gaps, key=lambda gap: -gap[1])[:GAPS_SHOWN]:
             yield (f"No request succeeded for {length:.2f} s, from {start:.1f} s into "
                    f"round {number}.")
-    if conflicts := sum(turn.conflicts for turn in turns):
+    if conflicts := sum(measurement.conflicts for measurement in measurements):
         yield f"{conflicts:,} swaps found their key changed, and were sent again."
 
 
@@ -148,36 +150,36 @@ def failures(run: Run) -> list[str]:
     found = [f"{target} met the objectives at no load. {capacity.limit}"
              for target, capacity in run.capacities.items() if not capacity.load]
     for case in run.cases:
-        for target, turns in case.turns.items():
+        for target, measurements in case.measurements.items():
             place = f"{title(case)} on {target}"
-            if any(turn.is_wrong for turn in turns):
+            if any(measurement.is_wrong for measurement in measurements):
                 found.append(f"{place} got wrong responses.")
             found += [f"{place}, after the load: {text}." for text in
-                      dict.fromkeys(text for turn in turns for text in turn.findings)]
+                      dict.fromkeys(text for one in measurements for text in one.findings)]
             if case.load:
                 continue
-            if not any(turn.operations[ALL].count for turn in turns):
+            if not any(measurement.operations[ALL].count for measurement in measurements):
                 found.append(f"{place} had no successful request.")
-            elif missed := misses(objectives, turns):
+            elif missed := misses(objectives, measurements):
                 found.append(f"{place} missed {', '.join(missed)}.")
-            elif objectives and any(turn.reached_quota for turn in turns):
+            elif objectives and any(measurement.reached_quota for measurement in measurements):
                 found.append(f"{place} stopped at the quota, too early to judge the objectives. "
                              "Compact the store, or write less.")
-            elif problem := _mostly_failed(turns, objectives):
+            elif problem := _mostly_failed(measurements, objectives):
                 found.append(f"{place} {problem}.")
     return found
 
 
-def _mostly_failed(turns: Sequence[Turn], objectives: Sequence[Objective]) -> str:
+def _mostly_failed(measurements: Sequence[Measurement], objectives: Sequence[Objective]) -> str:
     """Says how a round failed for the most part. An objective for errors replaces this rule."""
     bounded = {one.operation for one in objectives if one.measure == "errors"}
-    for turn in turns:
-        for name, one in turn.operations.items():
+    for measurement in measurements:
+        for name, one in measurement.operations.items():
             if one.failed > one.count and not bounded & {name, ALL}:
                 return f"had {one.failed:,} errors and only {one.count:,} successes of `{name}`"
         # Without a rate, no requests are sent while the store is away, so few of them fail.
-        total = turn.operations[ALL]
-        away = sum(max(min(length, total.seconds - start), 0) for start, length in turn.gaps)
+        total = measurement.operations[ALL]
+        away = sum(max(min(length, total.seconds - start), 0) for start, length in measurement.gaps)
         if total.failed and away > total.seconds / 2 and not bounded:
             return f"had no success in {away:.1f} of its {total.seconds:.1f} s"
     return ""
@@ -187,7 +189,7 @@ def conclusions(run: Run) -> list[str]:
     """Returns what the run has shown."""
     found = [f"{target} carries {capacity.load:,} {capacity.unit}. {capacity.limit}"
              for target, capacity in run.capacities.items() if capacity.load]
-    if any(case.turns for case in run.cases) and not failures(run):
+    if any(case.measurements for case in run.cases) and not failures(run):
         if run.objectives and not any(case.load for case in run.cases):
             found.append(f"The objectives were met: {run.objectives}")
         if run.verified:

@@ -18,10 +18,10 @@ from rich.table import Column, Table
 from rich.text import Text
 
 from kvnode.loadgen import summary
+from kvnode.loadgen.measurement import Observer
 from kvnode.loadgen.recorder import Errors, Recorder
 from kvnode.loadgen.results import Run
 from kvnode.loadgen.summary import figure
-from kvnode.loadgen.turn import Observer
 from kvnode.loadgen.workload import Workload
 
 REFRESH_SECONDS = 0.45
@@ -33,7 +33,7 @@ _BARS = " ▁▂▃▄▅▆▇█"
 
 
 class LiveView(Observer):
-    """Shows the current turn. Without a terminal, it prints one line when each turn starts."""
+    """Shows the current measurement. Without a terminal, it prints a line when each one starts."""
 
     def __init__(self) -> None:
         self._console = Console(stderr=True, markup=False, highlight=False)
@@ -66,7 +66,7 @@ class LiveView(Observer):
 
     def on_samples(self, recorder: Recorder, samples: np.ndarray, errors: Errors) -> None:
         width = max(min(CHART_WIDTH, self._console.width - LABEL_WIDTH), 1)
-        points, workload = recorder.timeline[-width:], self._workload
+        points, workload = recorder.series[-width:], self._workload
         if not points or not self._console.is_interactive or time.monotonic() < self._refresh_at:
             return
         self._refresh_at = time.monotonic() + REFRESH_SECONDS

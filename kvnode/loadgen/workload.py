@@ -38,7 +38,7 @@ def _bounds(span: Span) -> tuple[int, int]:
     return (span, span) if isinstance(span, int) else (min(span), max(span))
 
 
-class Keys(Struct, forbid_unknown_fields=True):
+class KeyShape(Struct, forbid_unknown_fields=True):
     """A set of keys with a common prefix."""
 
     count: Annotated[int, Meta(ge=1, le=1_000_000_000)] = 10_000
@@ -93,7 +93,7 @@ class Watchers(Struct, forbid_unknown_fields=True):
 
 
 class Workload(Struct, forbid_unknown_fields=True, kw_only=True):
-    """The load of one turn. A `rate`, `duration`, `total` or `max_written` of 0 sets no limit."""
+    """A measurement's load. A `rate`, `duration`, `total` or `max_written` of 0 sets no limit."""
 
     name: str = ""
     seed: Count = 1
@@ -105,7 +105,7 @@ class Workload(Struct, forbid_unknown_fields=True, kw_only=True):
     warm_up: Amount = 1
     total: Count = 0
     max_written: Count = 0
-    keys: Annotated[dict[str, Keys], Meta(min_length=1)]
+    keys: Annotated[dict[str, KeyShape], Meta(min_length=1)]
     operations: Annotated[dict[str, Operation], Meta(min_length=1)]
     watchers: list[Watchers] = msgspec.field(default_factory=list)
 
@@ -205,7 +205,7 @@ def _convert(document: dict[str, Any]) -> Workload:
     # msgspec's errors leave out the keys of a mapping, so check its entries one by one first.
     place = ""
     try:
-        for section, kind in (("keys", Keys), ("operations", Operation)):
+        for section, kind in (("keys", KeyShape), ("operations", Operation)):
             if isinstance(document.get(section), dict):
                 for name, entry in document[section].items():
                     place = f"{section}.{name}: "
@@ -230,7 +230,7 @@ def _change(workload: Workload, field: str, value: Any) -> None:
         field, value = "kind", "count"
     elif field in Workload.__struct_fields__:
         parts = [workload]
-    elif field in Keys.__struct_fields__:
+    elif field in KeyShape.__struct_fields__:
         parts = list(workload.keys.values())
     elif field in Watchers.__struct_fields__:
         parts = workload.watchers = workload.watchers or [Watchers(first_keys)]
@@ -269,7 +269,7 @@ def _check(workload: Workload) -> None:
         raise ValueError("it would never end: give it a `duration` or a `total`")
 
 
-def _problem(operation: Operation, keys: Keys) -> str:
+def _problem(operation: Operation, keys: KeyShape) -> str:
     for field, choices in (("kind", KINDS), ("distribution", DISTRIBUTIONS)):
         if (value := getattr(operation, field)) not in choices:
             return f"`{field}: {value}` must be one of {', '.join(choices)}"

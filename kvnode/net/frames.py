@@ -5,9 +5,9 @@ payload's type. G is a gateway, C consensus and A the applier.
 
     HELLO           any    Hello
     PROPOSE         G->C   a batch (`_core/codec/envelope`)
-    REFUSED         C->G   Refusal
-    READ_BARRIER    G->C   ReadBarrier
-    BARRIER_OK      C->G   BarrierOk
+    REFUSED         C->G   ProposalRefusal
+    READ_INDEX      G->C   ReadIndex
+    READ_INDEX_OK   C->G   ReadIndexOk
     LEADER          C->G   Leader. Sent after HELLO and on each change. The gateway then sends its
                            open proposals again.
     FEED            C->A   Feed
@@ -37,8 +37,8 @@ payload's type. G is a gateway, C consensus and A the applier.
     CHANGE_MEMBER   G->C   ChangeMember
     MEMBER_CHANGED  C->G   MemberChanged
 
-    MARKS           C->A   empty. Requests the state hashes.
-    MARKS           A->C   Marks
+    STATE_HASHES    C->A   empty. Requests the state hashes.
+    STATE_HASHES    A->C   StateHashes
     DAMAGED         A->C   text that describes corruption in the applier's data
     QUARANTINE      C->A   text that explains why the applier's data must be replaced
 """
@@ -64,8 +64,8 @@ class Frame(IntEnum):
 
     HELLO = 1
     PROPOSE = 2
-    READ_BARRIER = 3
-    BARRIER_OK = 4
+    READ_INDEX = 3
+    READ_INDEX_OK = 4
     FEED = 5
     RESULTS = 7
     HEAD = 8
@@ -90,7 +90,7 @@ class Frame(IntEnum):
     MEMBERS = 40
     CHANGE_MEMBER = 41
     MEMBER_CHANGED = 42
-    MARKS = 50
+    STATE_HASHES = 50
     DAMAGED = 51
     QUARANTINE = 52
 
@@ -123,21 +123,21 @@ class Hello(Payload, layout="BIQQQB"):
             raise DecodeError(f"Hello has the unknown role {self.role}")
 
 
-class Refusal(Payload, layout="Q*"):
+class ProposalRefusal(Payload, layout="Q*"):
     """Why a batch was not proposed."""
 
     code: int
     batch: bytes
 
 
-class ReadBarrier(Payload, layout="Q"):
+class ReadIndex(Payload, layout="Q"):
     """A request for the commit index."""
 
     number: int
 
 
-class BarrierOk(Payload, layout="QQ"):
-    """The index that the reads of a barrier must wait for."""
+class ReadIndexOk(Payload, layout="QQ"):
+    """The index that the reads of a `ReadIndex` must wait for."""
 
     number: int
     index: int
@@ -299,7 +299,7 @@ class MemberChanged(Payload, layout="QQQQ*"):
             raise DecodeError(f"MemberChanged has the unknown code {self.code}")
 
 
-class Marks(NamedTuple):
+class StateHashes(NamedTuple):
     """Encoded as u64: the number of members, their ids, then (index, state hash) pairs."""
 
     quarantined: Sequence[int]      # the members whose CORRUPT alarm affects only themselves
@@ -310,11 +310,11 @@ class Marks(NamedTuple):
         return struct.pack(f"<{len(numbers)}Q", *numbers)
 
     @classmethod
-    def decode(cls, data: bytes) -> Marks:
+    def decode(cls, data: bytes) -> StateHashes:
         """Errors: DecodeError."""
         at = 1 + int.from_bytes(data[:8], "little")
         if len(data) < 8 * at or (len(data) - 8 * at) % 16:
-            raise DecodeError(f"Marks can't be {len(data)} bytes long")
+            raise DecodeError(f"StateHashes can't be {len(data)} bytes long")
         numbers = memoryview(data).cast("Q").tolist()
         return cls(numbers[1:at], dict(zip(numbers[at::2], numbers[at + 1 :: 2], strict=True)))
 

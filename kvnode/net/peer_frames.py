@@ -40,8 +40,8 @@ from kvnode.base.errors import DecodeError
 from kvnode.net.payload import Payload
 
 _REPORT = struct.Struct("<BQ")
-_MARK = struct.Struct("<QQ")
-MARKS_MAX = 1024
+_HASH_ROW = struct.Struct("<QQ")
+HASHES_MAX = 1024
 START_BYTES = 4     # of a start's random number
 _START_BITS = 8 * START_BYTES
 
@@ -205,23 +205,23 @@ class Report(NamedTuple):
 
     quarantined: bool
     applied: int
-    marks: Mapping[int, int]
+    hashes: Mapping[int, int]
 
     def encode(self) -> bytes:
         """Encodes u8 `quarantined`, u64 `applied`, then u64 (index, state hash) pairs."""
-        rows = [_MARK.pack(*row) for row in self.marks.items()]
+        rows = [_HASH_ROW.pack(*row) for row in self.hashes.items()]
         return _REPORT.pack(self.quarantined, self.applied) + b"".join(rows)
 
     @classmethod
     def decode(cls, data: bytes) -> Report:
         """Errors: DecodeError."""
-        rows, rest = divmod(len(data) - _REPORT.size, _MARK.size)
-        if rows < 0 or rest or rows > MARKS_MAX:
+        rows, rest = divmod(len(data) - _REPORT.size, _HASH_ROW.size)
+        if rows < 0 or rest or rows > HASHES_MAX:
             raise DecodeError(f"Report can't be {len(data)} bytes long")
         flags, applied = _REPORT.unpack_from(data)
         if flags > 1:
             raise DecodeError(f"Report has unknown flags {flags}")
-        return cls(bool(flags), applied, dict(_MARK.iter_unpack(data[_REPORT.size :])))
+        return cls(bool(flags), applied, dict(_HASH_ROW.iter_unpack(data[_REPORT.size :])))
 
 
 class Verdict(Payload, layout="QQQ"):

@@ -50,7 +50,7 @@ from kvnode.net.peer_frames import PeerFrame, Ping, Pong
 from kvnode.net.peer_header import Header, Incoming, decode_header, split_reply
 from kvnode.net.resolver import Resolver, addresses_of
 from kvnode.net.router import binding
-from kvnode.net.senders import Refusal, Senders
+from kvnode.net.senders import FrameRefusal, Senders
 from kvnode.net.zmq_library import functions
 
 log = logging.getLogger("peers")
@@ -451,10 +451,10 @@ class PeerSockets(SocketSet):
     def _check(self, route: bytes, parts: list[bytes]) -> Header | None:
         """Checks a header that is not cached. Returns None to drop the frame."""
         if len(parts) != 2:
-            self._refuse(route, Refusal(0, "a frame must have a header and a payload"))
+            self._refuse(route, FrameRefusal(0, "a frame must have a header and a payload"))
             return None
         header = self._senders.check(parts[0])
-        if isinstance(header, Refusal):
+        if isinstance(header, FrameRefusal):
             self._refuse(route, header)
             return None
         if header.kind == PeerFrame.REFUSED:
@@ -466,7 +466,7 @@ class PeerSockets(SocketSet):
             self.accepted[parts[0]] = header
         return header
 
-    def _refuse(self, route: bytes, refusal: Refusal) -> None:
+    def _refuse(self, route: bytes, refusal: FrameRefusal) -> None:
         sender, why, kind = refusal
         self._warn_once(f"a peer that claims to be member {sender:x} is refused: {why}")
         if (sockets := self._peers.get(sender)) is not None:

@@ -81,7 +81,7 @@ def _watch(pid: int) -> int | None:
 
 def _enlarge_send_buffer(fd: int) -> None:
     """Enlarges the kernel's buffer for a connection, because ZMQ_SNDBUF applies only to TCP.
-    With the default of 208 KiB, the two I/O threads take many turns for a large frame."""
+    With the default of 208 KiB, the two I/O threads switch many times for a large frame."""
     with suppress(OSError), socket.fromfd(fd, socket.AF_UNIX, socket.SOCK_STREAM) as sock:
         sock.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, SEND_BUFFER_BYTES)
         # This exceeds the system's limit, but it needs privileges.

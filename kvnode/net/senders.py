@@ -35,7 +35,7 @@ def older_copy_text(member: int, incarnation: int, known: int) -> str:
             f"times, {but}")
 
 
-class Refusal(NamedTuple):
+class FrameRefusal(NamedTuple):
     """Why a frame is refused, and the kind of frame that reports this to its sender."""
 
     sender: int
@@ -54,37 +54,39 @@ class Senders:
         self.starts: Mapping[int, int] = {}            # each member's last known incarnation
         self.format = FORMAT_FIRST                     # in force
 
-    def check(self, head: bytes) -> Header | Refusal:
+    def check(self, head: bytes) -> Header | FrameRefusal:
         """Returns the decoded header if the frame is accepted, or else the refusal."""
         try:
             header = decode_header(head)
         except DecodeError as error:
-            return Refusal(sender_of(head), str(error))
+            return FrameRefusal(sender_of(head), str(error))
         if self.cluster and header.cluster not in (0, self.cluster):
             metrics.CLUSTER_MISMATCHES.add()
         if header.kind in (PeerFrame.REFUSED, PeerFrame.CLUSTER_REQUEST):
             return header
         if self.cluster and header.cluster != self.cluster:
             # Bitnami's start script searches the log for etcd's text "cluster ID mismatch".
-            return Refusal(header.sender, f"cluster ID mismatch: cluster {header.cluster:x} is not "
-                                          f"this member's cluster {self.cluster:x}. {OTHER_DATA}")
+            return FrameRefusal(
+                header.sender, f"cluster ID mismatch: cluster {header.cluster:x} is not "
+                               f"this member's cluster {self.cluster:x}. {OTHER_DATA}")
         if header.target not in (0, self.member):
-            return Refusal(header.sender,
-                           f"a frame for member {header.target:x} came to member {self.member:x}")
+            return FrameRefusal(
+                header.sender,
+                f"a frame for member {header.target:x} came to member {self.member:x}")
         if header.kind in ALLOWED_AFTER_REMOVAL:
             return header
         return self.fatal_refusal(header) or header
 
-    def fatal_refusal(self, header: Header) -> Refusal | None:
+    def fatal_refusal(self, header: Header) -> FrameRefusal | None:
         """Returns a refusal that makes the sender exit, if there is a reason for one."""
         sender = header.sender
         if sender in self.removed:
-            return Refusal(sender, WAS_REMOVED, PeerFrame.REMOVED)
+            return FrameRefusal(sender, WAS_REMOVED, PeerFrame.REMOVED)
         if header.sender_format < self.format:
             error = NewerFormatError("the cluster", self.format, header.sender_format)
-            return Refusal(sender, str(error), PeerFrame.OLD_VERSION)
+            return FrameRefusal(sender, str(error), PeerFrame.OLD_VERSION)
         known = self.starts.get(sender, 0)
         if not is_older_copy(header.incarnation, known):
             return None
-        return Refusal(
+        return FrameRefusal(
             sender, older_copy_text(sender, header.incarnation, known), PeerFrame.OLD_COPY)

@@ -49,7 +49,7 @@ class Excerpt(ABC):
         """Yields the changes up to the excerpt's last revision, in lists of whole revisions."""
 
 
-class Archive(ABC):
+class RecordedPast(ABC):
     """The recorded past of a cluster. `kvnode.backup.source.ArchiveSource` opens one.
 
     A time or revision that it does not have raises CallerError, and damage CorruptionError.

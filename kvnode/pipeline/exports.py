@@ -19,7 +19,7 @@ from kvnode.base.folders import names_in
 from kvnode.base.times import When
 from kvnode.client.client import Client
 from kvnode.client.messages import Data
-from kvnode.pipeline.archives import Archive
+from kvnode.pipeline.archives import RecordedPast
 from kvnode.pipeline.collector import Collector, Record
 from kvnode.pipeline.errors import PipelineError
 from kvnode.pipeline.files import PathName
@@ -51,7 +51,7 @@ class Exported:
 
 
 def export(
-    client: Client | Archive, output: PathName | BinaryIO, *, prefix: Data = "",
+    client: Client | RecordedPast, output: PathName | BinaryIO, *, prefix: Data = "",
     format: str | None = None, revision: When = 0, exclude: Data | Iterable[Data] = (),
     lists: str = "json", allow: Iterable[str] = (), progress: Progress = no_progress,
 ) -> Exported:

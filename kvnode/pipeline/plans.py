@@ -13,7 +13,7 @@ from kvnode.base.limits import REQUEST_BYTES_DEFAULT
 from kvnode.base.times import When
 from kvnode.client.client import Client
 from kvnode.client.messages import Data
-from kvnode.pipeline.archives import Archive
+from kvnode.pipeline.archives import RecordedPast
 from kvnode.pipeline.changes import Change, PartialWriteError, Result, Summary, UnknownOutcomeError
 from kvnode.pipeline.collector import Collector, Contents
 from kvnode.pipeline.comparison import Comparison, Target
@@ -40,14 +40,14 @@ RETRIES_MAX = 5
 
 
 def plan(
-    client: Client | Archive, source: Source, *, prefix: Data = "", prune: bool = False,
+    client: Client | RecordedPast, source: Source, *, prefix: Data = "", prune: bool = False,
     exclude: Data | Iterable[Data] = (), skip_existing: bool = False, override: bool = False,
     skip_invalid: bool = False, max_record_bytes: int = REQUEST_BYTES_DEFAULT, revision: When = 0,
     schema: Schema | None = None, progress: Progress = no_progress,
 ) -> Plan:
     """Reads a whole source, and compares it with a prefix of the store. It writes nothing.
 
-    client: with an `Archive` instead, the plan only shows the difference, and can't be applied.
+    client: with a `RecordedPast` instead, the plan only shows the difference, and can't be applied.
     source: a path, several paths, `Files`, `Store`, a mapping, or an iterable of (key, value).
         Keys and values are str or bytes.
     prefix: the folder that the keys go to. A missing final slash is added.
@@ -84,7 +84,7 @@ def plan(
 
 def plan_rollback(
     client: Client, *, prefix: Data, to: When, exclude: Data | Iterable[Data] = (),
-    archive: Archive | None = None, progress: Progress = no_progress,
+    archive: RecordedPast | None = None, progress: Progress = no_progress,
 ) -> Plan:
     """Plans to return a prefix to the revision or time `to`. Keys created since are pruned.
 
@@ -106,7 +106,7 @@ def plan_rollback(
 
 def plan_since(
     client: Client, *, prefix: Data = "", since: When, exclude: Data | Iterable[Data] = (),
-    archive: Archive | None = None, progress: Progress = no_progress,
+    archive: RecordedPast | None = None, progress: Progress = no_progress,
 ) -> Plan:
     """Lists what has changed under a prefix since a revision or time, except for leased keys.
 
@@ -123,7 +123,7 @@ def plan_since(
 
 def plan_revert(
     client: Client, revisions: Revisions, *, prefix: Data = "", exclude: Data | Iterable[Data] = (),
-    archive: Archive | None = None, progress: Progress = no_progress,
+    archive: RecordedPast | None = None, progress: Progress = no_progress,
 ) -> Plan:
     """Plans to undo what some revisions did under a prefix. It touches no other keys.
 
@@ -155,7 +155,7 @@ class Plan:
     """
 
     def __init__(
-        self, client: Client | Archive, contents: Contents, target: Target, revision: When,
+        self, client: Client | RecordedPast, contents: Contents, target: Target, revision: When,
         progress: Progress, comparing: type[Comparison] = Comparison,
     ) -> None:
         self._comparing = comparing
@@ -224,7 +224,7 @@ class Plan:
         PipelineError if a safeguard refuses, OSError, and the client's errors. After a
         KeyboardInterrupt, see `result`. Planning and applying again completes the import.
         """
-        if isinstance(self._client, Archive):
+        if isinstance(self._client, RecordedPast):
             raise PipelineError("this plan compares with an archive, which can't be changed")
         if max_rate is not None and (atomic or max_rate <= 0):
             raise PipelineError("--max-rate must be more than 0. It needs --no-atomic, because an "

@@ -18,7 +18,7 @@ from kvnode.base.errors import CompactedError
 from kvnode.client.client import Client
 from kvnode.client.messages import RangeGuard, prefix_range
 from kvnode.client.results import Event, KeyValue
-from kvnode.pipeline.archives import Archive, Excerpt
+from kvnode.pipeline.archives import Excerpt, RecordedPast
 from kvnode.pipeline.changes import Change
 from kvnode.pipeline.collector import Collector, Contents, Record
 from kvnode.pipeline.comparison import Comparison, Target
@@ -57,7 +57,7 @@ class _StepCollector(Collector):
 
 
 def read_steps(
-    past: Client | Archive, revisions: Revisions, target: Target, progress: Progress
+    past: Client | RecordedPast, revisions: Revisions, target: Target, progress: Progress
 ) -> Contents:
     """Returns a record for each key of the target that the revisions changed."""
     ranges = _ranges(revisions)
@@ -66,7 +66,8 @@ def read_steps(
     if first < 1:
         raise PipelineError(f"there is no revision {first}: revisions start at 1")
     before_first = max(1, first - 1)
-    client = past.excerpt(target.prefix, before_first, last) if isinstance(past, Archive) else past
+    client = (past.excerpt(target.prefix, before_first, last) if isinstance(past, RecordedPast)
+              else past)
     for revision in (last, before_first):      # reports a future or a compacted revision
         StoreReader(client, revision, keys_only=True).find([target.prefix or b"\0"])
     wanted = set(chain(*ranges))

@@ -14,7 +14,7 @@ from kvnode.base.times import When, just_before
 from kvnode.client.client import Client
 from kvnode.client.messages import Data, as_bytes, key_range
 from kvnode.client.results import Event, KeyValue, Stamp
-from kvnode.pipeline.archives import Archive, Gap, Point
+from kvnode.pipeline.archives import Gap, Point, RecordedPast
 from kvnode.pipeline.changes import FIRST_KEYS_MAX, Action, Summary
 from kvnode.pipeline.collector import Collector
 from kvnode.pipeline.comparison import Comparison, Target
@@ -51,7 +51,7 @@ class History:
 
 
 def history(
-    client: Client | Archive, *, prefix: Data = "", exclude: Data | Iterable[Data] = (),
+    client: Client | RecordedPast, *, prefix: Data = "", exclude: Data | Iterable[Data] = (),
     limit: int | None = None, key: Data = "", since: When = 0, until: When = 0,
     author: str | None = None, progress: Progress = no_progress,
 ) -> History:
@@ -82,7 +82,7 @@ def history(
                 unknown += 1
         return History(list(revisions), 0, unknown)
 
-    if isinstance(client, Archive):
+    if isinstance(client, RecordedPast):
         return replace(select(client.replay(*span, since, until)), gaps=client.gaps(since, until))
     first, last = _find_period(client, since, until)
     compacted = 0

@@ -12,7 +12,7 @@ from kvnode.base.limits import REQUEST_BYTES_DEFAULT
 from kvnode.base.times import When
 from kvnode.client.client import Client
 from kvnode.client.messages import Data, as_bytes, prefix_range
-from kvnode.pipeline.archives import Archive
+from kvnode.pipeline.archives import RecordedPast
 from kvnode.pipeline.collector import Collector, Contents
 from kvnode.pipeline.errors import check_switches
 from kvnode.pipeline.files import Files, PathName, read_files
@@ -30,7 +30,7 @@ class Store:
     revision: the revision or the time to read, or 0 for the current one.
     """
 
-    client: Client | Archive
+    client: Client | RecordedPast
     prefix: Data | None = None
     revision: When = 0
 

@@ -12,7 +12,7 @@ from kvnode.base.times import When
 from kvnode.client.client import Client
 from kvnode.client.pages import Pager
 from kvnode.client.results import KeyValue, RangeResult
-from kvnode.pipeline.archives import Archive, Excerpt
+from kvnode.pipeline.archives import Excerpt, RecordedPast
 from kvnode.pipeline.errors import PipelineError, check_when
 
 _Store = TypeVar("_Store", bound=Client | Excerpt)
@@ -30,9 +30,9 @@ def find_revision(client: Client | Excerpt, name: str, when: When) -> int:
     return client.revision_at(when)
 
 
-def open_reader(store: Client | Archive, prefix: bytes, when: When) -> StoreReader:
+def open_reader(store: Client | RecordedPast, prefix: bytes, when: When) -> StoreReader:
     """Returns a reader of a prefix at a revision or time, or at the newest one if `when` is 0."""
-    if isinstance(store, Archive):
+    if isinstance(store, RecordedPast):
         excerpt = store.excerpt(prefix, check_when("revision", when))
         return StoreReader(excerpt, excerpt.revision)
     return StoreReader(store, when)

@@ -95,7 +95,7 @@ def on_vote_request(r: Raft, message: Message) -> None:
         refuse_vote(r, message)
         if pre and not up_to_date and r.leader_exited and r.role == FOLLOWER \
                 and r.leader == NO_MEMBER:
-            maybe_campaign(r)   # this member has the better log, so it doesn't wait for its turn
+            maybe_campaign(r)   # this member has the better log, so it doesn't wait for others
     elif pre:
         # Echo the request's term, because the candidate ignores responses to other campaigns.
         r.send(Message(types.PRE_VOTE_RESPONSE, message.sender, r.id, message.term))

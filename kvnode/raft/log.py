@@ -18,7 +18,7 @@ Invariants, asserted where they could break:
  L4 `committed` never decreases and never exceeds last.
  L5 The index released for applying never decreases, and is at most min(committed, persisted).
  L6 A persisted Ready counts only for entries that were not replaced after it was handed out (the
-    ABA race of overlapping writes). Truncation therefore lowers the marks in flight.
+    ABA race of overlapping writes). Truncation therefore lowers the pending writes.
 
 The storage decides when to compact. Reading below its `first_index` raises CompactedError.
 """
@@ -37,7 +37,7 @@ from kvnode.raft.types import ENTRY_CONFIGURATION, Entry, Snapshot, Span, data_b
 
 
 @dataclass(slots=True)
-class Mark:
+class PendingWrite:
     """A Ready that is being written, with the state that it will make durable."""
 
     number: int
@@ -75,7 +75,7 @@ class RaftLog:
         self.tail_bytes = 0
         self.committed = committed
         self.handed_applying = self.applied = applied
-        self.in_flight: list[Mark] = []
+        self.in_flight: list[PendingWrite] = []
         self.snapshot: Snapshot | None = None       # accepted, but its record is not durable yet
         self.changes: deque[tuple[Index, ConfigurationChange]] = deque()    # above `committed`
         scanned = committed
@@ -193,22 +193,22 @@ class RaftLog:
         self.tail_first = min(self.tail_first, index)
         del self.tail[index - self.tail_first :]
         self.tail_bytes = data_bytes(self.tail)
-        self.lower_marks(last)
+        self.lower_pending_writes(last)
         while self.changes and self.changes[-1][0] >= index:
             self.changes.pop()
 
-    def lower_marks(self, last: Index) -> None:
+    def lower_pending_writes(self, last: Index) -> None:
         """Stop counting earlier writes for the entries above `last`, which are replaced (L6)."""
         self.handed = min(self.handed, last)
         self.persisted = min(self.persisted, last)
-        for mark in self.in_flight:
-            mark.last = min(mark.last, last)
+        for write in self.in_flight:
+            write.last = min(write.last, last)
 
     def restore(self, snapshot: Snapshot) -> None:
         """Restart the log after a snapshot. It counts as persisted once its record is durable."""
         index = snapshot.index
         assert index > self.committed, "L4: snapshot at or below the commit index"
-        self.lower_marks(self.committed)
+        self.lower_pending_writes(self.committed)
         self.snapshot = snapshot
         self.tail, self.tail_first, self.tail_bytes = [], index + 1, 0
         self.last_term = snapshot.term
@@ -216,7 +216,7 @@ class RaftLog:
         self.last_index = self.handed = self.committed = self.handed_applying = index
         self.changes.clear()
 
-    # Marks.
+    # Pending writes.
 
     def commit_to(self, index: Index) -> None:
         """Raise the commit index."""
@@ -239,17 +239,17 @@ class RaftLog:
         self.handed_applying = last
         return Span(Index(first), last, self.term(last))
 
-    def persisted_to(self, number: int) -> Mark | None:
-        """Record that all Readies up to `number` are durable. Return the last of their marks."""
-        mark = None
+    def persisted_to(self, number: int) -> PendingWrite | None:
+        """Record that all Readies up to `number` are durable. Return the last of them."""
+        write = None
         while self.in_flight and self.in_flight[0].number <= number:
-            mark = self.in_flight.pop(0)
-        if mark is not None and mark.last > self.persisted:
-            assert mark.last <= self.handed, "L3: more durable than was handed out"
-            self.persisted = mark.last
-            if self.snapshot is not None and mark.last >= self.snapshot.index:
+            write = self.in_flight.pop(0)
+        if write is not None and write.last > self.persisted:
+            assert write.last <= self.handed, "L3: more durable than was handed out"
+            self.persisted = write.last
+            if self.snapshot is not None and write.last >= self.snapshot.index:
                 self.snapshot = None
-        return mark
+        return write
 
     def trim(self, keep_after: int, tail_bytes_max: int) -> None:
         """Drop durable entries from the tail up to `keep_after`, and further if it is too large."""

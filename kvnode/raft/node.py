@@ -347,12 +347,12 @@ class Node(Raft):
     def on_persisted(self, number: int) -> None:
         """Report that all Readies up to `number` are durable. Call it only after the fsync."""
         assert number <= self.ready_number, "L6: persisted a Ready that was not handed out"
-        mark = self.log.persisted_to(number)
-        if mark is None:
+        write = self.log.persisted_to(number)
+        if write is None:
             return
-        self.durable_commit = mark.commit
-        if mark.term != self.durable_term or mark.vote != self.durable_vote:
-            self.durable_term, self.durable_vote = mark.term, mark.vote
+        self.durable_commit = write.commit
+        if write.term != self.durable_term or write.vote != self.durable_vote:
+            self.durable_term, self.durable_vote = write.term, write.vote
             election.on_vote_durable(self)
         replication.maybe_commit(self)
         replication.trim_tail(self)

@@ -4,7 +4,7 @@ from dataclasses import dataclass
 
 from kvnode.base.ids import Index, MemberID
 from kvnode.raft.configuration import Configuration
-from kvnode.raft.log import Mark
+from kvnode.raft.log import PendingWrite
 from kvnode.raft.state import Raft
 from kvnode.raft.types import (
     Entry,
@@ -57,7 +57,8 @@ def maybe_take(r: Raft) -> Ready | None:
     if entries or ready.hard_state is not None or (ready.messages_after_persist and log.in_flight):
         r.ready_number += 1
         ready.needs_persist, ready.number = True, r.ready_number
-        log.in_flight.append(Mark(ready.number, log.handed, r.term, r.vote, r.commit_handed, r.now))
+        log.in_flight.append(
+            PendingWrite(ready.number, log.handed, r.term, r.vote, r.commit_handed, r.now))
         return ready
     if ready.messages_after_persist:    # everything is already durable
         ready.messages += ready.messages_after_persist

@@ -190,7 +190,7 @@ class Stream:
             self.rest = bytearray()
 
 
-class Member(asyncio.SubprocessProtocol):
+class MemberProcess(asyncio.SubprocessProtocol):
     """A member's process.
 
     It puts (self, None) into `events` when it is ready, and (self, exit status) when it has exited.
@@ -237,7 +237,7 @@ async def _run(plan: Plan, flags: Sequence[str]) -> int:
     events: asyncio.Queue = asyncio.Queue()
     for signum in (signal.SIGTERM, signal.SIGINT, signal.SIGHUP):
         asyncio.get_running_loop().add_signal_handler(signum, events.put_nowait, None)
-    members = [Member(plan, number, flags, events) for number in range(plan.nodes)]
+    members = [MemberProcess(plan, number, flags, events) for number in range(plan.nodes)]
     for member in members:
         await member.start(plan.founding_flags())
     try:
@@ -271,9 +271,9 @@ async def _watch(nodes: int, events: asyncio.Queue) -> int:
     return 0
 
 
-async def _stop(members: list[Member], events: asyncio.Queue) -> None:
+async def _stop(members: list[MemberProcess], events: asyncio.Queue) -> None:
     """Sends SIGTERM to all members, and SIGKILL after STOP_SECONDS or on another signal."""
-    def running() -> list[Member]:
+    def running() -> list[MemberProcess]:
         return [member for member in members if not member.exited.is_set()]
 
     for member in running():
@@ -288,7 +288,7 @@ async def _stop(members: list[Member], events: asyncio.Queue) -> None:
     await asyncio.gather(*(member.exited.wait() for member in members))
 
 
-def _print_overview(plan: Plan, members: list[Member]) -> None:
+def _print_overview(plan: Plan, members: list[MemberProcess]) -> None:
     """Prints each member's addresses, and example commands."""
     print(f"{plan.nodes} member{'s' * (plan.nodes > 1)}, data in {plan.folder}")
     rows = [["", "etcd API", "zmq", "peers", "pid"]]

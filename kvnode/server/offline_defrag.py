@@ -24,7 +24,7 @@ from kvnode.storage.disk_space import require_space
 from kvnode.storage.files import DiskFullError, fsync_dir
 from kvnode.storage.flushed import seal
 from kvnode.storage.log import spares
-from kvnode.storage.quarantine import read_mark
+from kvnode.storage.quarantine import read_quarantine
 from kvnode.storage.reserve_file import ReserveFile
 from kvnode.storage.store import lock_writer, open_for_write
 
@@ -41,7 +41,7 @@ def defragment(data_dir: str) -> tuple[int, int]:
     copier.check_formats()
     with ExitStack() as stack:
         stack.callback(os.close, open_data_dir(data_dir))
-        if read_mark(root) is not None:
+        if read_quarantine(root) is not None:
             raise CallerError(f"{data_dir} is in quarantine: start it, so that it is repaired")
         with closing(open_for_write(root)) as opened, opened.store.base.begin_read() as txn:
             old, used = opened.folder, txn.used_bytes()

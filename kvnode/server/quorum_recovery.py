@@ -43,7 +43,7 @@ from kvnode.server.data_directory import lock_log, log_folder, open_data_dir, re
 from kvnode.server.identity import fence, read_identity_file
 from kvnode.server.process import Layout
 from kvnode.storage.log.log import Log
-from kvnode.storage.quarantine import MARK, read_mark
+from kvnode.storage.quarantine import QUARANTINE_FILE, read_quarantine
 from kvnode.storage.real_disk import RealDisk
 from kvnode.storage.store import flushed_index
 
@@ -105,9 +105,10 @@ def stopped_log(path: str) -> Iterator[Log]:
     with ExitStack() as stack:
         stack.callback(os.close, open_data_dir(path))
         stack.callback(os.close, lock_log(layout))
-        if mark := read_mark(layout.state):
-            raise CallerError(f"{path} is in quarantine ({mark.why}): use another member, or "
-                              f"delete {layout.state}/{MARK} if you trust this one")
+        if quarantine_file := read_quarantine(layout.state):
+            raise CallerError(f"{path} is in quarantine ({quarantine_file.why}): use another "
+                              f"member, or delete {layout.state}/{QUARANTINE_FILE} if you "
+                              "trust this one")
         known = flushed_index(layout.state)
         yield stack.enter_context(
             closing(Log.open(RealDisk(), log_folder(layout), known_durable_index=known)))

@@ -78,7 +78,7 @@ from kvnode.server.process import (
 )
 from kvnode.server.service_manager import ServiceManager
 from kvnode.storage.layout import refuse_other_format
-from kvnode.storage.quarantine import write_mark
+from kvnode.storage.quarantine import write_quarantine
 from kvnode.storage.reader_tables import create_files, names_of
 from kvnode.storage.reserve_file import START_BYTES, ReserveFile
 
@@ -207,9 +207,9 @@ class Supervisor:
         meters.create(self.layout.counters, config.gateways)
         meters.attach(self.layout.counters, meters.SUPERVISOR)
         if config.auth_token != "simple":
-            from kvnode.server.gateway.jwt_tokens import Keys, parse_options
+            from kvnode.server.gateway.jwt_tokens import JwtKeys, parse_options
 
-            Keys(parse_options(config.auth_token))
+            JwtKeys(parse_options(config.auth_token))
         for path in filter(None, (config.zmq_key_file, config.zmq_allowed_keys_file)):
             read_keys(path)   # Report unusable keys before any child starts.
         # The supervisor owns the listening sockets. So a gateway's restart refuses no connection,
@@ -408,10 +408,10 @@ class Supervisor:
         log.error(f"this member goes into quarantine: {why}")
         self.counters.set(QUARANTINE, 1)
         try:
-            write_mark(self.layout.state, self.counters.get(APPLIED), why)
+            write_quarantine(self.layout.state, self.counters.get(APPLIED), why)
         except (DiskError, OSError) as error:
-            # The next applier sees the counter without a marker, and writes the marker.
-            log.error(f"can't write the quarantine marker: {error}")
+            # The next applier sees the counter without a quarantine file, and writes it.
+            log.error(f"can't write the quarantine file: {error}")
         for other in self.children:
             other.faults = 0
             other.deaths.clear()

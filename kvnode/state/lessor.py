@@ -16,9 +16,9 @@ Invariants:
      last keep-alive, or its loading. So it is never early in monotonic time.
   2. Requests are answered and leases expire only after the table is `loaded`, and only in the term
      for which it was loaded.
-  3. A batch of revokes is proposed when the one before it has been applied, so other writes take
-     turns with them. While expiry is behind, grants enlarge the next batch (state/debt), so they
-     can't outrun it. A revoke is repeated within a term only if its proposal was refused, or
+  3. A batch of revokes is proposed when the one before it has been applied, so other writes
+     alternate with them. While expiry is behind, grants enlarge the next batch (state/debt), so
+     they can't outrun it. A revoke is repeated within a term only if its proposal was refused, or
      if it was applied without effect, as under a CORRUPT alarm. A repeat of one that is only slow
      could end a later lease with the same id.
   4. The log never holds a shorter remaining time than a later response promised. If a lease has

@@ -1,4 +1,4 @@
-"""The quarantine mark, which records that a member's database is corrupt.
+"""The quarantine file, which records that a member's database is corrupt.
 
 Role: the file `QUARANTINE` next to CURRENT names a generation that must not be read or written. It
 exists, across restarts, from the moment corruption is found until another member's snapshot has
@@ -9,9 +9,10 @@ replaced the database. Callers: the applier, the supervisor, gateways. It has th
     the member table in hexadecimal, or nothing if it is unknown
 
 Invariants:
-  1. The mark is durable before the applier reports to consensus that it is in quarantine.
-  2. A mark for a generation that is not current is obsolete: the process crashed after the switch
-     and before it removed the mark.
+  1. The quarantine file is durable before the applier reports to consensus that it is in
+     quarantine.
+  2. A quarantine file for a generation that is not current is obsolete: the process crashed after
+     the switch and before it removed the quarantine file.
   3. The corrupt generation stays until the new one is current, because it may be the best copy.
 
 To end a quarantine by hand when no healthy member is left, stop the node and remove the file.
@@ -32,10 +33,10 @@ from kvnode.storage.generation import adopt
 from kvnode.storage.store import flushed_index, lock_writer
 from kvnode.storage.table_registry import TableRegistry
 
-MARK = "QUARANTINE"
+QUARANTINE_FILE = "QUARANTINE"
 
 
-class Mark(NamedTuple):
+class QuarantineFile(NamedTuple):
     """The content of the file."""
 
     generation: int
@@ -44,7 +45,7 @@ class Mark(NamedTuple):
     members: bytes = b""
 
 
-def write_mark(root: str | Path, index: int, why: str, members: bytes = b"") -> None:
+def write_quarantine(root: str | Path, index: int, why: str, members: bytes = b"") -> None:
     """Makes every later start of this member begin in quarantine. Durability: on return.
 
     `members` is the member table, which can't be read from the database during the quarantine.
@@ -53,37 +54,37 @@ def write_mark(root: str | Path, index: int, why: str, members: bytes = b"") -> 
         index = max(index, flushed_index(root))
     generation = layout.current_generation(root) or 0
     text = f"{generation} {index}\n{' '.join(why.split())}\n{members.hex()}\n"
-    write_durably(Path(root, MARK), text.encode())
-    hit("quarantine-marked")
+    write_durably(Path(root, QUARANTINE_FILE), text.encode())
+    hit("quarantine-written")
 
 
-def read_mark(root: str | Path) -> Mark | None:
-    """Returns the active mark and removes an obsolete one. A damaged mark counts as active."""
+def read_quarantine(root: str | Path) -> QuarantineFile | None:
+    """Returns the active quarantine file and removes an obsolete one. A damaged one is active."""
     try:
-        lines = Path(root, MARK).read_text(errors="replace").split("\n")
+        lines = Path(root, QUARANTINE_FILE).read_text(errors="replace").split("\n")
     except FileNotFoundError:
         return None
     current = layout.current_generation(root) or 0
     numbers = lines[0].split()
     if len(lines) < 3 or len(numbers) != 2 or not all(map(str.isdigit, numbers)):
-        return Mark(current, 0, "the quarantine mark itself is damaged")
+        return QuarantineFile(current, 0, "the quarantine file itself is damaged")
     if int(numbers[0]) != current:
-        remove_durably(Path(root, MARK))
+        remove_durably(Path(root, QUARANTINE_FILE))
         return None
     members = b""
     with suppress(ValueError):
         members = bytes.fromhex(lines[2])
-    return Mark(current, int(numbers[1]), lines[1].strip(), members)
+    return QuarantineFile(current, int(numbers[1]), lines[1].strip(), members)
 
 
-def prepare_repair(root: Path, mark: Mark, registry: TableRegistry) -> FileIO:
+def prepare_repair(root: Path, quarantine_file: QuarantineFile, registry: TableRegistry) -> FileIO:
     """Cleans up interrupted builds and installations. Returns the writer's lock."""
     lock = lock_writer(root)
-    registry.keep_only(mark.generation)
+    registry.keep_only(quarantine_file.generation)
     for number in layout.generations(root):
-        if number != mark.generation:
+        if number != quarantine_file.generation:
             with suppress(CorruptionError, OSError):
-                layout.undo_install(layout.folder_of(root, number), mark.generation)
+                layout.undo_install(layout.folder_of(root, number), quarantine_file.generation)
             layout.remove_folder(layout.folder_of(root, number))
     return lock
 
@@ -99,5 +100,5 @@ def repair(root: Path, index: int, term: int) -> int:
     layout.set_current(root, number)
     hit("repair-switched")
     (layout.folder_of(root, number) / layout.RECEIVED).unlink(missing_ok=True)
-    remove_durably(root / MARK)
+    remove_durably(root / QUARANTINE_FILE)
     return number

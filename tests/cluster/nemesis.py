@@ -162,7 +162,7 @@ def trial(
         cluster.stop()
     finally:
         if load is not None:
-            for thread in (*load.threads, *load.followers):
+            for thread in (*load.threads, *load.event_readers):
                 thread.ending.set()
         cluster.kill()
     cluster.fsck()

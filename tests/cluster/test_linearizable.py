@@ -91,7 +91,7 @@ def test_lagging_member_returns_no_stale_data(cluster: Cluster) -> None:
             change(leader)
             asked = {name: ask(channel, name, request)
                      for name, (request, _) in LINEARIZABLE.items()}
-            # etcd refuses Authenticate after a barrier, too.
+            # etcd refuses Authenticate after a read index, too.
             refused = ask(channel, "Auth/Authenticate", pb.AuthenticateRequest(name="a"))
             if isinstance(lagging, Node):
                 # Status reports local state, so it returns first although it is sent last.

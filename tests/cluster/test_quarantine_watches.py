@@ -16,7 +16,7 @@ import pytest
 from kvnode.client.client import Client
 from tests.support.cluster import Cluster, checked
 from tests.support.corruption import REFUSAL, database_file, flip, follow, load, member_id, page
-from tests.support.events import Event, Follower
+from tests.support.events import Event, EventReader
 from tests.support.linear import wait_until
 from tests.support.node import Node
 from tests.support.watch_stream import Ended, WatchStream, dial
@@ -101,20 +101,21 @@ def test_watches_on_a_member_in_quarantine(tmp_path: Path, who: str) -> None:
         with dial(victim.address) as channel:
             stream = WatchStream(channel)
             stream.create(key=PREFIX, range_end=b"w0", start_revision=first)
-            mover = Follower([victim.address, *(node.address for node in others)], 0, PREFIX, first)
+            mover = EventReader([victim.address, *(node.address for node in others)], 0, PREFIX,
+                                first)
             mover.start()
             wait_until("the first events", lambda: len(mover.events) > 20)
-            mark = victim.data_dir / "member" / "state" / "QUARANTINE"
+            quarantine_file = victim.data_dir / "member" / "state" / "QUARANTINE"
             begun = time.monotonic()
             flip(victim, 9, KEYS)
-            wait_until("the quarantine", mark.exists)
+            wait_until("the quarantine", quarantine_file.exists)
             refused = new_watch(channel)
             assert retryable(refused), refused
             events, ended = drain(stream)
             assert retryable(ended), ended
             # A restarted gateway also rejects watches and reports the alarm.
             victim.kill_process("gateway")
-            assert "ALARM CORRUPT" in page(victim, "/health") and mark.exists()
+            assert "ALARM CORRUPT" in page(victim, "/health") and quarantine_file.exists()
             refused = new_watch(channel)
             assert retryable(refused), refused
             course = follow(made, victim, ident, begun)

@@ -112,7 +112,7 @@ def test_diverged_member_is_repaired(cluster: Cluster) -> None:
 
 
 POINTS = (
-    "applier:quarantine-marked:1", "applier:repair-renamed:1", "applier:repair-switched:1",
+    "applier:quarantine-written:1", "applier:repair-renamed:1", "applier:repair-switched:1",
     "consensus:snapshot-durable:1", "consensus:snapshot-install:1",
 )  # fmt: skip
 
@@ -121,10 +121,10 @@ POINTS = (
 @pytest.mark.parametrize("point", POINTS)
 def test_process_crashes_during_the_repair(tmp_path: Path, point: str) -> None:
     cluster = Cluster(tmp_path, 3, *FLAGS)
-    marks = tmp_path / "marks"
-    marks.mkdir()
+    fired = tmp_path / "fired"
+    fired.mkdir()
     victim = cluster.nodes[2]
-    victim.env |= {"KVNODE_FAILPOINT": point, "KVNODE_FAILPOINT_DIR": str(marks)}
+    victim.env |= {"KVNODE_FAILPOINT": point, "KVNODE_FAILPOINT_DIR": str(fired)}
     try:
         cluster.start()
         load(cluster.leader())
@@ -132,7 +132,7 @@ def test_process_crashes_during_the_repair(tmp_path: Path, point: str) -> None:
         ident = member_id(cluster, victim)
         flip(victim, 4)
         print(f"\n{point}: {follow(cluster, victim, ident, time.monotonic())}")
-        assert [path.name for path in marks.iterdir()] == [point], "the failpoint was not reached"
+        assert [path.name for path in fired.iterdir()] == [point], "the failpoint was not reached"
         cluster.settle()
         cluster.stop()
     finally:
@@ -142,28 +142,28 @@ def test_process_crashes_during_the_repair(tmp_path: Path, point: str) -> None:
 
 @pytest.mark.slow
 def test_the_node_is_killed_while_it_is_in_quarantine(cluster: Cluster) -> None:
-    """The quarantine marker survives a restart. The other appliers are suspended to delay repair.
+    """The quarantine file survives a restart. The other appliers are suspended to delay repair.
     """
     cluster.start()
     load(cluster.leader())
     cluster.settle()
     victim = cluster.followers()[0]
     ident = member_id(cluster, victim)
-    mark = victim.data_dir / "member" / "state" / "QUARANTINE"
+    quarantine_file = victim.data_dir / "member" / "state" / "QUARANTINE"
     others = healthy(cluster, victim)
     for node in others:
         node.signal_processes(signal.SIGSTOP, "applier")    # so they cannot create a snapshot
     flip(victim, 4)
-    wait(mark.exists)
+    wait(quarantine_file.exists)
     victim.kill()
     for node in others:
         node.signal_processes(signal.SIGCONT, "applier")
-    assert mark.exists()
+    assert quarantine_file.exists()
     before = database_file(victim)
     began = time.monotonic()
     victim.start()
     print(f"\nkilled in quarantine: {wait_serving(cluster, victim, ident, began)}")
-    assert database_file(victim) != before and not mark.exists()
+    assert database_file(victim) != before and not quarantine_file.exists()
 
 
 def wait_serving(cluster: Cluster, victim: Node, ident: int, began: float) -> str:
@@ -174,15 +174,15 @@ def wait_serving(cluster: Cluster, victim: Node, ident: int, began: float) -> st
 
 
 @pytest.mark.slow
-def test_quarantine_marker_cannot_be_written_at_first(cluster: Cluster) -> None:
+def test_quarantine_file_cannot_be_written_at_first(cluster: Cluster) -> None:
     """The corrupt database is not served, even if the applier restarts, and is repaired later."""
     cluster.start()
     load(cluster.leader())
     cluster.settle()
     victim = cluster.followers()[0]
     ident = member_id(cluster, victim)
-    mark = victim.data_dir / "member" / "state" / "QUARANTINE"
-    obstacle = mark.with_name("QUARANTINE.tmp")
+    quarantine_file = victim.data_dir / "member" / "state" / "QUARANTINE"
+    obstacle = quarantine_file.with_name("QUARANTINE.tmp")
     obstacle.mkdir()
     key = b"key/%d" % flip(victim, 4)
     wait(lambda: refusal(victim, write=False) == REFUSAL)
@@ -191,10 +191,10 @@ def test_quarantine_marker_cannot_be_written_at_first(cluster: Cluster) -> None:
             pid = victim.kill_process("applier")
             wait(lambda: victim.process_ids().get("applier", pid) != pid)  # noqa: B023
             time.sleep(1)   # long enough for a bug to resume serving
-    assert look.seen == [REFUSAL] and not mark.exists()
+    assert look.seen == [REFUSAL] and not quarantine_file.exists()
     began = time.monotonic()
     obstacle.rmdir()
-    print(f"\ndelayed quarantine marker: {wait_serving(cluster, victim, ident, began)}")
+    print(f"\ndelayed quarantine file: {wait_serving(cluster, victim, ident, began)}")
 
 
 @pytest.mark.slow

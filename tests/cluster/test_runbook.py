@@ -452,7 +452,7 @@ def test_the_archive_lags(operator: Operator) -> None:
     (listing,) = BLOCKS["The archive lags"]
     follow = ("kvnode backup --to /var/backups/kvnode --follow &\n"
               f"until {listing.strip()} | grep '^period '; do sleep 1; done")
-    assert "history 0001-" in operator.run(follow, {"/var/backups/kvnode": operator.folder / "a"})
+    assert "timeline 0001-" in operator.run(follow, {"/var/backups/kvnode": operator.folder / "a"})
 
 
 @slow

@@ -80,11 +80,11 @@ POINTS = (
 @pytest.mark.slow
 def test_processes_crash_at_every_step_of_a_transfer(tmp_path: Path) -> None:
     """Each failpoint fires once, on the first member that reaches it."""
-    marks = tmp_path / "marks"
-    marks.mkdir()
+    fired = tmp_path / "fired"
+    fired.mkdir()
     made = short_log_cluster(
         tmp_path, KVNODE_FAILPOINT=",".join(f"{point}:1" for point in POINTS),
-        KVNODE_FAILPOINT_DIR=str(marks),
+        KVNODE_FAILPOINT_DIR=str(fired),
     )
     try:
         made.start()
@@ -94,7 +94,7 @@ def test_processes_crash_at_every_step_of_a_transfer(tmp_path: Path) -> None:
         writers = Writers(made.endpoints, count=2, timeout=WAIT_SECONDS_MAX, pause=0.02)
         writers.start()
         follower.begin()
-        wait_until(lambda: len(os.listdir(marks)) == len(POINTS))
+        wait_until(lambda: len(os.listdir(fired)) == len(POINTS))
         writers.wait_answered(50, WAIT_SECONDS_MAX)
         writers.finish()
         made.settle()
@@ -104,7 +104,7 @@ def test_processes_crash_at_every_step_of_a_transfer(tmp_path: Path) -> None:
         made.stop()
     finally:
         made.kill()
-        print(sorted(os.listdir(marks)))
+        print(sorted(os.listdir(fired)))
     made.fsck()
 
 

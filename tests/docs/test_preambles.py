@@ -87,7 +87,7 @@ def test_preambles_name_no_module_that_is_gone() -> None:
     ("`streams` and `h2.Http2` charge it.", "h2"),
     ("`conns` sends the responses.", "conns"),      # a variable has this name too
     ("See logrec.pyx and log_records.pyx.", "logrec.pyx"),
-    ("The gate is `_core/gateway/admission`.", "_core/gateway/admission"),
+    ("Admission is `_core/gateway/admission`.", "_core/gateway/admission"),
     ("Callers: server/restoring, cli/migrate.", "cli/migrate"),
     ("Callers: native_requests, native_front and\nthe applier.", "native_front"),
 ])

@@ -265,7 +265,7 @@ cdef int put_answer(kv_buf *b, int kind, dict a, bint late_header) except -1:
     cdef RespHeader *now = NULL if late_header else header
     cdef kv_buf prevs = empty_buf()
     cdef size_t at = b.n
-    cdef size_t mark
+    cdef size_t open_at
     cdef RangeReq plain
     if kind == OP_PUT:
         put_put_response(b, now, optional_slice(a.get("prev_kv")))
@@ -286,9 +286,9 @@ cdef int put_answer(kv_buf *b, int kind, dict a, bint late_header) except -1:
     elif kind == OP_TXN:
         txn_begin(b, now, a.get("succeeded", False))
         for op_kind, answer in a.get("responses", ()):
-            mark = op_open(b, op_kind)
+            open_at = op_open(b, op_kind)
             put_answer(b, op_kind, answer, late_header)
-            op_close(b, op_kind, mark)
+            op_close(b, op_kind, open_at)
     if late_header:
         insert_header(b, at, header)
 
@@ -404,9 +404,9 @@ def build_results(groups):
             continue
         at = env.res_open_group(&b, d["slot"], d["incarnation"], d["state"], 0)
         for code, kind, body in d["results"]:
-            mark = env.res_open(&b, at, kind)
+            open_at = env.res_open(&b, at, kind)
             kv_put_bytes(&b, <const char *>body, len(body))
-            env.res_close(&b, at, mark, code)
+            env.res_close(&b, at, open_at, code)
     return take_bytes(&b)
 
 

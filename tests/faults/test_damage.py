@@ -22,7 +22,7 @@ from tests.support.outcomes import call_all
 SCRUB_SECONDS = 2.0
 ALARM_SECONDS = 10.0
 KEYS = 300
-MARK = b"needle-in-the-map-"
+NEEDLE = b"needle-in-the-map-"
 
 
 def database_file(node: Node) -> Path:
@@ -37,18 +37,18 @@ def load(node: Node) -> None:
 def _put(number: int) -> bytes:
     from kvnode.client.messages import put_request
 
-    return put_request(b"key/%d" % number, MARK + b"%d" % number + b"x" * 500)
+    return put_request(b"key/%d" % number, NEEDLE + b"%d" % number + b"x" * 500)
 
 
 def flip(path: Path, seed: int) -> int:
     """Changes one byte inside a stored value and returns its offset."""
     data = path.read_bytes()
     places = []
-    at = data.find(MARK)
+    at = data.find(NEEDLE)
     while at >= 0:
         places.append(at)
-        at = data.find(MARK, at + 1)
-    offset = random.Random(seed).choice(places) + len(MARK) + 50
+        at = data.find(NEEDLE, at + 1)
+    offset = random.Random(seed).choice(places) + len(NEEDLE) + 50
     with path.open("r+b") as file:
         file.seek(offset)
         file.write(bytes((data[offset] ^ 0x20,)))

@@ -73,11 +73,11 @@ class Crashes:
 
     def crash(self, point: str, whole: bool) -> None:
         """Defragments under load and crashes at `point`, then restarts and checks the node."""
-        node, marks = self.node, self.folder / f"marks-{len(self.firsts)}"
-        marks.mkdir()
+        node, fired = self.node, self.folder / f"fired-{len(self.firsts)}"
+        fired.mkdir()
         name = "" if point == AFTER else f"applier:{point}"
         armed = name + NODE_TOO if whole and name else name
-        node.env.update({VARIABLE: armed, FOLDER_VARIABLE: str(marks)})
+        node.env.update({VARIABLE: armed, FOLDER_VARIABLE: str(fired)})
         node.start()
         for writer in self.writers:
             writer.begin()
@@ -85,7 +85,7 @@ class Crashes:
         with Client(node.endpoint, timeout=30, session=False) as client:
             asked = start(client, Kind.DEFRAG)
             if name:
-                wait_until(name, (marks / name).exists, node)
+                wait_until(name, (fired / name).exists, node)
             else:
                 asked.result()
                 self.wait_answers(self.rng.choice((1, 10, 100)))

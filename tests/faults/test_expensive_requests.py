@@ -84,7 +84,7 @@ def test_a_reader_cannot_hold_up_writes(
         writer.ask(Kind.PUT, Put(b"b").encode())    # gives the socket time to send it
 
 
-def test_requests_that_python_serves_take_turns(node: Node) -> None:
+def test_requests_that_python_serves_are_interleaved(node: Node) -> None:
     with log_in(node, "reader") as reader:
         reader.request(*((n, Kind.STATUS, 0, b"") for n in range(1000)))
         counts = [reader.receive()[1]]

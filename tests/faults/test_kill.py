@@ -112,14 +112,14 @@ def large_value(number: int) -> bytes:
     return b"%08d" % number * (150_000 if number % 3 == 0 else 40_000)
 
 
-def put_large_until(node: Node, mark: Path) -> int:
+def put_large_until(node: Node, fired_file: Path) -> int:
     """Overwrites one key until the failpoint has fired. Returns the number of puts."""
     with Client(node.endpoint, timeout=60) as client:
         for number in range(1, 200):
             client.put(b"large", large_value(number))
-            if mark.exists():
+            if fired_file.exists():
                 return number
-    raise AssertionError(f"{mark.name} was not reached")
+    raise AssertionError(f"{fired_file.name} was not reached")
 
 
 def kill_at_point(folder: Path, point: str, nth: int, seed: int) -> tuple[Verdict, float]:
@@ -127,12 +127,12 @@ def kill_at_point(folder: Path, point: str, nth: int, seed: int) -> tuple[Verdic
 
     Returns the verdict and the recovery time after the first kill.
     """
-    marks = folder / "marks"
-    marks.mkdir(parents=True)
+    fired = folder / "fired"
+    fired.mkdir(parents=True)
     name = f"{point}:{nth}"
     settings = SMALL_TABLES if point in FLUSH_POINTS else {}
     node = Node(
-        folder / "data", *FLAGS, env={VARIABLE: name, FOLDER_VARIABLE: str(marks), **settings}
+        folder / "data", *FLAGS, env={VARIABLE: name, FOLDER_VARIABLE: str(fired), **settings}
     )
     node.start()
     try:
@@ -142,9 +142,9 @@ def kill_at_point(folder: Path, point: str, nth: int, seed: int) -> tuple[Verdic
             writers.wait_answered(20)
             with Client(node.endpoint, timeout=10) as client, pytest.raises(UncertainError):
                 client.defragment()
-        large = put_large_until(node, marks / name) if point in FLUSH_POINTS else 0
-        wait_for(name, marks / name)
-        killed = time.monotonic() - (time.time() - (marks / name).stat().st_mtime)
+        large = put_large_until(node, fired / name) if point in FLUSH_POINTS else 0
+        wait_for(name, fired / name)
+        killed = time.monotonic() - (time.time() - (fired / name).stat().st_mtime)
         recovery = Probe(node.endpoint).recovery(killed)
         writers.wait_answered(20)
         kill_node(node)

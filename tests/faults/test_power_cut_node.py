@@ -135,16 +135,16 @@ class Bench:
         """Restarts the node under load, until one process or the `whole` node dies at `point`."""
         self.unload(answered=True)
         self.node.stop()
-        marks = self.folder / f"marks-{self.cuts.total()}"
-        marks.mkdir()
+        fired = self.folder / f"fired-{self.cuts.total()}"
+        fired.mkdir()
         name = f"{point}:{self.rng.randint(1, 6)}"
         self.node.env |= {
-            **SOON, **(SMALL_TABLES if "bypass" in point else {}), FOLDER_VARIABLE: str(marks),
+            **SOON, **(SMALL_TABLES if "bypass" in point else {}), FOLDER_VARIABLE: str(fired),
             VARIABLE: f"{name},supervisor:death:1" if whole else name,
         }
         self.node.begin()       # it may die before it is ready
         self.load()
-        wait_until(name, (marks / name).exists, WAIT_SECONDS_MAX)
+        wait_until(name, (fired / name).exists, WAIT_SECONDS_MAX)
 
     def start_and_kill_applier(self) -> None:
         """Starts the node and kills its first applier before it can open the database."""

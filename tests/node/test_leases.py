@@ -27,7 +27,7 @@ from tests.support.process import send_signal
 
 SHAPES: dict[str, dict[str, str]] = {
     "unix": {},
-    "barrier": {"KVNODE_TEST_READ_BARRIER": "1"},
+    "read-index": {"KVNODE_TEST_READ_INDEX": "1"},
     "two-gateways": {"KVNODE_GATEWAYS": "2"},
 }
 LONG = b"L" * 2000

@@ -1,4 +1,4 @@
-"""Tests a whole node with each link type, one or two gateways, and a forced read barrier."""
+"""Tests a whole node with each link type, one or two gateways, and a forced read index."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from tests.support.outcomes import call_all
 
 SHAPES: dict[str, dict[str, str]] = {
     "unix": {},
-    "barrier": {"KVNODE_TEST_READ_BARRIER": "1"},
+    "read-index": {"KVNODE_TEST_READ_INDEX": "1"},
     "two-gateways": {"KVNODE_GATEWAYS": "2"},
 }
 

@@ -13,7 +13,7 @@ from kvnode.client.client import Client
 from kvnode.etcd_files.source import Source
 from kvnode.server.offline_snapshot import save_stopped
 from kvnode.server.quorum_recovery import read_survivor, recover
-from kvnode.storage.quarantine import write_mark
+from kvnode.storage.quarantine import write_quarantine
 from tests.support.node import Node
 
 
@@ -56,7 +56,7 @@ def test_a_snapshot_and_a_recovery_include_the_unflushed_log(tmp_path: Path) -> 
     finally:
         node.kill()
 
-    write_mark(node.data_dir / "member/state", 1, "a test")
+    write_quarantine(node.data_dir / "member/state", 1, "a test")
     with pytest.raises(CallerError, match="in quarantine"):
         read_survivor(data)
     with pytest.raises(CallerError, match="not a member's data directory"):

@@ -109,18 +109,18 @@ class Entry(NamedTuple):
     sub: int
     deleted: int
     depth: int
-    mark: int
+    size_code: int
 
 
 def entry_of(v: Version) -> Entry:
-    mark = 0 if v.value is None or len(v.value) >= 65535 else len(v.value) + 1
-    return Entry(v.main, v.create, v.version, v.lease, v.sub, v.value is None, v.depth, mark)
+    size_code = 0 if v.value is None or len(v.value) >= 65535 else len(v.value) + 1
+    return Entry(v.main, v.create, v.version, v.lease, v.sub, v.value is None, v.depth, size_code)
 
 
 def encode(e: Entry) -> bytes:
     """Returns the entry as the index stores it."""
     numbers = [e.main, e.sub]
-    numbers += [] if e.deleted else [(e.main - e.create) % 2**64, e.version, e.mark]
+    numbers += [] if e.deleted else [(e.main - e.create) % 2**64, e.version, e.size_code]
     numbers += [e.lease] if e.lease else []
     out = [e.depth | e.deleted << 6 | bool(e.lease) << 7]
     for number in numbers:
@@ -137,8 +137,8 @@ def decode(value: bytes) -> Entry:
                for varint in re.findall(rb"[\x80-\xff]*[\x00-\x7f]", value[1:])]
     lease = numbers.pop() if value[0] & 0x80 else 0
     deleted = value[0] >> 6 & 1
-    main, sub, age, version, mark = [*numbers, numbers[0], 0, 0] if deleted else numbers
-    return Entry(main, (main - age) % 2**64, version, lease, sub, deleted, value[0] & 63, mark)
+    main, sub, age, version, size_code = [*numbers, numbers[0], 0, 0] if deleted else numbers
+    return Entry(main, (main - age) % 2**64, version, lease, sub, deleted, value[0] & 63, size_code)
 
 
 class Stored(NamedTuple):

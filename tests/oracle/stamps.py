@@ -1,4 +1,4 @@
-"""Reference implementation of _core/mvcc/stamps and timeline. It forgets and merges nothing."""
+"""Reference implementation of _core/mvcc/stamps and eras. It forgets and merges nothing."""
 
 from __future__ import annotations
 

@@ -121,7 +121,7 @@ class Writer(Binding):
 
 def add_root(node: Node) -> None:
     with closing(Writer(node, "")) as anybody:
-        for number in range(70):    # every 64th version of a key gets a mark
+        for number in range(70):    # every 64th version of a key gets an entry in TREE_HIST
             anybody.do(Kind.PUT, key=b"anonymous", value=b"%d" % number)
         anybody.do(Kind.USER_ADD, name="root", password=PASSWORD)
         anybody.do(Kind.USER_GRANT_ROLE, user="root", role="root")

@@ -23,7 +23,7 @@ from kvnode.server.applier import quarantine
 from kvnode.server.applier.applier import Applier
 from kvnode.server.process import EXIT_AGAIN
 from kvnode.storage.files import DiskFullError
-from kvnode.storage.quarantine import Mark
+from kvnode.storage.quarantine import QuarantineFile
 from tests.ext.memory_store import MemStore
 from tests.sim import databases, readers
 from tests.sim.links import CLUSTER_ID, SERVER, Party, Server
@@ -98,8 +98,8 @@ class Outside:
         self.builder = lambda opened, rate: databases.GenerationBuilder(process, opened)
         self.copier = partial(databases.SnapshotCopy, process)
         self.current_generation = lambda: member.generation
-        self.read_mark = lambda: member.mark
-        self.prepare_repair = lambda mark: member.layout.memtables.keep_only(mark.generation)
+        self.read_quarantine = lambda: member.quarantine_file
+        self.prepare_repair = lambda file: member.layout.memtables.keep_only(file.generation)
 
     def connect(self) -> tuple[Connection, Peer] | None:
         if not (self.member.up or self.member.waiting):
@@ -125,28 +125,29 @@ class Outside:
         self.sim.snapshots += 1
         return retired
 
-    def write_mark(self, applied: int, why: str, members: bytes) -> None:
+    def write_quarantine(self, applied: int, why: str, members: bytes) -> None:
         member, served = self.member, self.process.machine.applied_index
         if not member.damaged:
             raise self.sim.violated(f"{member.id} enters quarantine with an intact database")
         if applied < served:
-            raise self.sim.violated(f"{member.id} marks index {applied}, but served {served}")
+            raise self.sim.violated(
+                f"{member.id} enters quarantine at index {applied}, but served {served}")
         member.database = databases.Database(member, MemStore())   # drops the corrupt one
         member.gateway.view.close()
-        member.mark = Mark(member.generation, applied, why, members)
+        member.quarantine_file = QuarantineFile(member.generation, applied, why, members)
         self.sim.world.log_step(f"member {member.id} is in quarantine, at {applied}")
 
     def repair(self, index: int, term: int) -> int:
         member = self.member
-        assert member.mark is not None
-        if index < member.mark.applied:
-            raise self.sim.violated(f"{member.id} served {member.mark.applied} before its "
-                                    f"quarantine and would go back to {index}")
+        assert member.quarantine_file is not None
+        if index < member.quarantine_file.applied:
+            raise self.sim.violated(f"{member.id} served {member.quarantine_file.applied} before "
+                                    f"its quarantine and would go back to {index}")
         store = member.folder.received(index, term)
         failpoint.hit("install")
         member.generation += 1
         member.database = databases.Database(member, store)
-        member.mark, member.damaged = None, False    # the switch makes the mark obsolete
+        member.quarantine_file, member.damaged = None, False    # the switch makes the file obsolete
         self.sim.snapshots += 1
         self.sim.repaired += 1
         self.sim.world.log_step(f"member {member.id} is repaired")
@@ -173,9 +174,9 @@ class ApplierProcess:
     def start(self) -> None:
         """Does what `server/applier/applier.main` does."""
         outside: Any = Outside(self)
-        if mark := quarantine.check(outside):
+        if quarantine_file := quarantine.check(outside):
             self.empty_machine = outside.machine(MemStore())
-            self.real = quarantine.Quarantined(self.loop, outside, mark)
+            self.real = quarantine.Quarantined(self.loop, outside, quarantine_file)
         else:
             self.real = Applier(self.member.start_parameters(), self.loop, outside)
         self.member.applier = self

@@ -26,7 +26,7 @@ from kvnode._core.storage.memtable import Memtable
 from kvnode._core.storage.store_txn import TREE_AUTH, TREE_META, TREE_SESSIONS, StoreError
 from kvnode.base.codes import Kind
 from kvnode.base.ids import Index
-from kvnode.net.frames import BarrierOk, Frame, ReadBarrier
+from kvnode.net.frames import Frame, ReadIndex, ReadIndexOk
 from kvnode.net.link import Message as LinkMessage
 from kvnode.net.peer_frames import Chunk, Started, is_older_copy
 from kvnode.net.senders import Senders
@@ -243,25 +243,25 @@ def sole_voter_reads_without_waiting(patch: Patch) -> None:
 
     def serve(reading: Reading) -> None:
         if reading.counters.get(COMMIT) & SOLE and not reading.queue.reads_waiting:
-            reading.queue.start_barrier()
+            reading.queue.start_read_index()
             reading.index = 0
         original(reading)
 
     patch.setattr(Reading, "serve", serve)
 
 
-def barrier_index_not_awaited(patch: Patch) -> None:
-    """Reads are served as soon as their barrier has a reply, before its index is applied."""
-    original = Reading.on_barrier
-    patch.setattr(Reading, "on_barrier", lambda reading, payload: original(
-        reading, replace(BarrierOk.decode(payload), index=0).encode()))
+def read_index_not_awaited(patch: Patch) -> None:
+    """Reads are served as soon as their read index arrives, before it is applied."""
+    original = Reading.on_read_index
+    patch.setattr(Reading, "on_read_index", lambda reading, payload: original(
+        reading, replace(ReadIndexOk.decode(payload), index=0).encode()))
 
 
-def older_barrier_accepted(patch: Patch) -> None:
-    """The late reply to a barrier that has timed out is taken for the reply to the current one."""
-    original = Reading.on_barrier
-    patch.setattr(Reading, "on_barrier", lambda reading, payload: original(
-        reading, replace(BarrierOk.decode(payload), number=reading.barrier).encode()))
+def older_read_index_accepted(patch: Patch) -> None:
+    """The late reply to a read index request that has timed out is taken for the current one."""
+    original = Reading.on_read_index
+    patch.setattr(Reading, "on_read_index", lambda reading, payload: original(
+        reading, replace(ReadIndexOk.decode(payload), number=reading.request_number).encode()))
 
 
 def resent_write_reported_as_failed(patch: Patch) -> None:
@@ -398,15 +398,16 @@ def fed_while_a_snapshot_is_saved(patch: Patch) -> None:
     patch.setattr(ApplierLink, "can_feed", lambda link: link.peer is not None)
 
 
-def barrier_without_a_round(patch: Patch) -> None:
-    """A read barrier returns the local commit index without confirming it with a quorum."""
+def read_index_without_a_round(patch: Patch) -> None:
+    """A read index returns the local commit index without confirming it with a quorum."""
     original = Consensus.on_message
 
     def on_message(asked: Consensus, message: LinkMessage) -> None:
-        if message.kind == Frame.READ_BARRIER:
-            number = ReadBarrier.decode(message.payload).number
+        if message.kind == Frame.READ_INDEX:
+            number = ReadIndex.decode(message.payload).number
             index = asked.node.log.committed
-            asked.server.send(message.peer, Frame.BARRIER_OK, BarrierOk(number, index).encode())
+            asked.server.send(message.peer, Frame.READ_INDEX_OK,
+                              ReadIndexOk(number, index).encode())
             return
         original(asked, message)
 
@@ -460,7 +461,7 @@ def aim(seconds: int, *kinds: str, **options: object) -> dict[str, Any]:
 BUGS: list[Callable[[Patch], None]] = [
     acknowledged_before_the_sync,
     fed_while_a_snapshot_is_saved,
-    barrier_without_a_round,
+    read_index_without_a_round,
     installed_before_the_record_is_durable,
     vote_not_persisted,
     term_not_persisted,
@@ -495,8 +496,8 @@ BUGS: list[Callable[[Patch], None]] = [
     raft_bugs.read_before_the_term_commits,
     raft_bugs.conflict_not_truncated,
     sole_voter_reads_without_waiting,
-    barrier_index_not_awaited,
-    older_barrier_accepted,
+    read_index_not_awaited,
+    older_read_index_accepted,
     resent_write_reported_as_failed,
     read_joins_an_older_round,
     incomplete_snapshot_accepted,
@@ -513,7 +514,7 @@ LAGGING = aim(20, "fall_behind")
 DAMAGE = aim(20, "damage", "kill")
 OPTIONS: dict[Callable[[Patch], None], dict[str, Any]] = {
     fed_while_a_snapshot_is_saved: LAGGING,
-    barrier_without_a_round: aim(10, "isolated_leader"),
+    read_index_without_a_round: aim(10, "isolated_leader"),
     installed_before_the_record_is_durable: aim(30, "fall_behind", "crash_at"),
     vote_not_persisted: aim(10, "kill"),
     sessions_forgotten_in_a_snapshot: LAGGING,
@@ -535,8 +536,8 @@ OPTIONS: dict[Callable[[Patch], None], dict[str, Any]] = {
     raft_bugs.two_changes_in_flight: aim(20, "change_members"),
     sole_voter_reads_without_waiting: aim(5, "shrink_to_one", founders=2),
     sole_voter_flag_cleared_late: {"founders": 1},
-    barrier_index_not_awaited: aim(5, "slow_applier"),
-    older_barrier_accepted: aim(10, "late_barrier"),
+    read_index_not_awaited: aim(5, "slow_applier"),
+    older_read_index_accepted: aim(10, "late_read_index"),
     resent_write_reported_as_failed: aim(6, "resent_to_a_full_disk", founders=1),
     read_joins_an_older_round: aim(20, "delayed_leader"),
     incomplete_snapshot_accepted: LAGGING,

@@ -160,7 +160,7 @@ class Checks:
         """Checks that an outgoing message promises nothing that is not yet durable."""
         if member.older:
             return   # `on_frame` checks that other members refuse an older copy
-        if (member.marked or member.node.withheld) and raw not in self.may_send[member.id]:
+        if (member.in_quarantine or member.node.withheld) and raw not in self.may_send[member.id]:
             self.check_withheld(member, message)
         self.check_promise(member, message)
 
@@ -261,7 +261,7 @@ class Checks:
             member.wal.durable_index, node.durable_term, node.durable_vote)
 
     def on_start(self, member: Member) -> None:
-        if member.marked:
+        if member.in_quarantine:
             self.may_send[member.id] = set()
             self.held_upto[member.id] = member.wal.last_index
         index, term, vote = self.acknowledged.get(member.id, (0, 0, 0))

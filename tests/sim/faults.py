@@ -57,7 +57,7 @@ class Faults:
             (traps.isolated_leader, 25), (traps.delayed_leader, 25), (traps.frozen_leader, 35),
             (traps.split_during_change, 30), (self.defragment, 14),
             (self.crash_at_table, 6), (self.full_disk, 20), (self.full_log_disk, 30),
-            (self.fall_behind, 40), (traps.late_barrier, 25), (traps.resent_to_a_full_disk, 25),
+            (self.fall_behind, 40), (traps.late_read_index, 25), (traps.resent_to_a_full_disk, 25),
             (traps.shrink_to_one, 20),
         ]
         if self.only:

@@ -208,7 +208,7 @@ class Gateway(real.Gateway):
 
     def request(self, operation: Operation, reply: Reply, token: bytes) -> None:
         """Handles one attempt of a client's operation, as the native port would."""
-        if self.gate.closed:
+        if self.availability.closed:
             reply(TRY_AGAIN, b"")
         elif self.users is None:
             self.execute(operation, reply, 0)

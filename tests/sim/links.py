@@ -13,7 +13,7 @@ from kvnode.base.ids import MemberID
 from kvnode.net.link import GONE, Message, Peer
 from kvnode.net.peer_frames import PeerFrame, StartAccepted
 from kvnode.net.peer_header import Header, Incoming, decode_header
-from kvnode.net.senders import Refusal, Senders
+from kvnode.net.senders import FrameRefusal, Senders
 from kvnode.raft.codec import decode_message
 
 if TYPE_CHECKING:
@@ -123,7 +123,7 @@ class Net:
     def arrive(self, source: Member, head: bytes, payload: bytes) -> None:
         """Checks the sender of a frame from another member, then queues or refuses the frame."""
         verdict = self.senders.check(head)
-        if isinstance(verdict, Refusal):
+        if isinstance(verdict, FrameRefusal):
             if source.incarnation == decode_header(head).incarnation:   # it has not restarted
                 self._transmit(MemberID(verdict.sender), verdict.kind, verdict.why.encode())
             return

@@ -32,7 +32,7 @@ from kvnode.raft.ready import Ready
 from kvnode.server.consensus.consensus import Consensus, create_consensus
 from kvnode.server.process import EXIT_REMOVED, Founder, Layout, Start
 from kvnode.storage.log.log import Log
-from kvnode.storage.quarantine import Mark
+from kvnode.storage.quarantine import QuarantineFile
 from tests.ext.memory_store import MemStore
 from tests.sim.applier import ApplierProcess
 from tests.sim.databases import Database
@@ -165,7 +165,7 @@ class Outside:
 class Member:
     """A member, which may be running or down.
 
-    `disk`, `database`, `folder`, `history`, `known_starts` and the quarantine `mark` survive a
+    `disk`, `database`, `folder`, `history`, `known_starts` and `quarantine_file` survive a
     crash. `counters`, `layout` and `resources` belong to one run of the node.
     """
 
@@ -191,7 +191,7 @@ class Member:
         self.history = b""      # the numbers of the data directory's starts
         self.known_starts: dict[int, int] = {}
         self.damaged = False
-        self.mark: Mark | None = None
+        self.quarantine_file: QuarantineFile | None = None
         self.applier: ApplierProcess | None = None   # can outlive consensus
         self.net: Net | None = None
         self.slow_disk = self.slow_applier = self.frozen = self.writing = False
@@ -228,12 +228,12 @@ class Member:
         return applier if known else None
 
     @property
-    def marked(self) -> bool:
-        return self.mark is not None
+    def in_quarantine(self) -> bool:
+        return self.quarantine_file is not None
 
     @property
     def corrupt(self) -> bool:
-        return self.damaged or self.marked
+        return self.damaged or self.in_quarantine
 
     # --- lifecycle ------------------------------------------------------------------------------
 
@@ -289,7 +289,7 @@ class Member:
         kept = consensus.retention
         kept.tail_bytes = self.sim.world.random.choice([0, LOG_KEPT_BYTES])
         kept.lagging_bytes = kept.kept_bytes = 2 * LOG_KEPT_BYTES
-        kept.mark_bytes = LOG_KEPT_BYTES // 8
+        kept.step_bytes = LOG_KEPT_BYTES // 8
         self.loop.at_end(self.kick_disk)
         self.sim.checks.on_start(self)
 

@@ -107,7 +107,7 @@ FAST_BUGS = [
     bugs.acknowledged_before_the_sync, bugs.fed_while_a_snapshot_is_saved,
     bugs.vote_not_persisted, bugs.sessions_forgotten_in_a_snapshot, bugs.no_pre_vote_check,
     bugs.replaced_entry_applied, bugs.chunks_written_in_arrival_order, bugs.revoked_role_stays,
-    bugs.older_barrier_accepted, bugs.resent_write_reported_as_failed,
+    bugs.older_read_index_accepted, bugs.resent_write_reported_as_failed,
 ]
 
 

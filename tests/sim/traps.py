@@ -113,29 +113,29 @@ class Traps:
 
     # --- gateways -------------------------------------------------------------------------------
 
-    def late_barrier(self) -> None:
-        """The reply to a read barrier arrives after the gateway has given up on it.
+    def late_read_index(self) -> None:
+        """The reply to a read index request arrives after the gateway has given up on it.
 
         The member is cut off meanwhile, so it lacks the writes that the next reads must see.
         """
         leader, member = self.leader(), self.faults.victim()
         if leader is None or member is None or self.network.cut:
             return
-        self.faults.count("late reply to a read barrier")
+        self.faults.count("late reply to a read index request")
         link, reading = member.gateway.consensus, member.gateway.reading
         link.stalled = True
         end = self.world.now + 5 * SECOND
         self.pin_readers(member, 4 * SECOND)
 
-        def poll(barrier: int) -> None:
-            if self.faults.ended or self.world.now > end or 0 < barrier < reading.barrier:
+        def poll(number: int) -> None:
+            if self.faults.ended or self.world.now > end or 0 < number < reading.request_number:
                 link.resume()
                 self.world.after(100 * MS, self.network.cut.clear)
                 return
-            if not barrier and any(message.kind == Frame.BARRIER_OK for message in link.inbox):
-                barrier = reading.barrier
+            if not number and any(message.kind == Frame.READ_INDEX_OK for message in link.inbox):
+                number = reading.request_number
                 self.cut_off(member)
-            self.world.after(50 * MS, partial(poll, barrier))
+            self.world.after(50 * MS, partial(poll, number))
 
         poll(0)
 

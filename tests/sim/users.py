@@ -69,7 +69,7 @@ class Users:
     def admit(self, token: bytes, proceed: Callable[[int], None], reply: Reply) -> None:
         """Calls `proceed` with the token's user, or replies with a refusal.
 
-        This member's database may lag, so an unknown token is looked up again after a read barrier.
+        This member's database may lag, so an unknown token is looked up again after a read index.
         """
 
         def known() -> bool:
@@ -87,7 +87,7 @@ class Users:
             self.gateway.requests.read(ANY_KEY, caught_up)
 
     def log_in(self, name: str, password: bytes, done: Callable[[int, str, int], None]) -> None:
-        """Checks the password after a read barrier, then calls `done(code, token, user)`."""
+        """Checks the password after a read index, then calls `done(code, token, user)`."""
 
         def caught_up(code: int, _: bytes) -> None:
             found = None if code else self.stored.user(name)

@@ -77,29 +77,29 @@ class Controller(User):
 
     def step(self) -> bool:
         self.count += 1
-        mark, name = f"mark-{self.count}", f"object-{self.count}"
+        tag, name = f"tag-{self.count}", f"object-{self.count}"
         action = self.rng.choices(("list", "event", "replace", "update"), (1, 4, 5, 10))[0]
         if action == "list":
             self.read_all(self.rng.choice([*PREFIXES]))
             return False
         if action == "event":
-            return self.write("POST", "events", name, mark, {
-                "metadata": {"name": name}, "message": mark,
+            return self.write("POST", "events", name, tag, {
+                "metadata": {"name": name}, "message": tag,
                 "involvedObject": {"kind": "Pod", "namespace": "soak", "name": "app"}})
-        data = {"mark": mark, "padding": "x" * int(2 ** self.rng.uniform(6, 16))}
+        data = {"tag": tag, "padding": "x" * int(2 ** self.rng.uniform(6, 16))}
         if not self.known or (action == "replace" and len(self.known) < OBJECTS):
             return self.write(
-                "POST", "configmaps", name, mark, {"metadata": {"name": name}, "data": data})
+                "POST", "configmaps", name, tag, {"metadata": {"name": name}, "data": data})
         name = self.rng.choice([*self.known])
         revision = self.known.pop(name)     # after a failure, the next list finds it again
         if action == "replace":
             return self.write("DELETE", "configmaps", name, "", None)
-        return self.write("PUT", "configmaps", name, mark, {
+        return self.write("PUT", "configmaps", name, tag, {
             "metadata": {"name": name, "resourceVersion": str(revision)}, "data": data})
 
-    def write(self, method: str, resource: str, name: str, mark: str, body: object) -> bool:
+    def write(self, method: str, resource: str, name: str, tag: str, body: object) -> bool:
         line = blank("put" if body else "delete", -1, PREFIXES[resource] + name) | {
-            "user": self.name, "value": mark, "call": time.monotonic_ns(), "result": OPEN}
+            "user": self.name, "value": tag, "call": time.monotonic_ns(), "result": OPEN}
         path = f"{NAMESPACE}/{resource}" + ("" if method == "POST" else f"/{name}")
         if answer := send(self.http, method, path, body):
             # The response to a delete has no revision.

@@ -26,8 +26,8 @@ from tests.support.process import Server
 APP, GENERATION = "/app/", "/app/generation"
 TEMPLATE = """{{ key("generation") }}
 {% for name, value in keys("conf").items() %}{{ name }}={{ value }} {% endfor %}"""
-MARK = re.compile(rb"mark-\d+")
-"""Each value has a unique mark. A value without this pattern is its own mark."""
+TAG = re.compile(rb"tag-\d+")
+"""Each value has a unique tag. A value without this pattern is its own tag."""
 
 
 class User(threading.Thread):
@@ -100,10 +100,10 @@ class Journal(User):
             self.ending.set()
             raise
         kv, key = event.kv, event.kv.key.decode()
-        mark = MARK.search(kv.value)
+        tag = TAG.search(kv.value)
         self.evidence.add("journal", {
             "revision": kv.mod_revision, "key": key, "time": time.monotonic_ns(),
-            "value": (mark[0] if mark else kv.value[:40]).decode(errors="replace"),
+            "value": (tag[0] if tag else kv.value[:40]).decode(errors="replace"),
             "version": kv.version, "created": kv.create_revision, "lease": kv.lease,
             "crc": zlib.crc32(kv.value)})
         self.revision = self.changed[key] = kv.mod_revision

@@ -13,7 +13,7 @@ from typing import Any, Self
 import pytest
 
 from kvnode._core.storage.lmdb_store import LmdbStore
-from kvnode.backup import archiver, follower
+from kvnode.backup import archiver, capture
 from kvnode.backup.archive import Archive
 from kvnode.backup.choosing import choose
 from kvnode.backup.drill import keys_of
@@ -32,8 +32,8 @@ Row = tuple[bytes, bytes, int, int, int, int]
 
 def hurry(monkeypatch: pytest.MonkeyPatch) -> None:
     """Makes the archivers in this process tick quickly."""
-    monkeypatch.setattr(follower, "TICK_SECONDS", 0.05)
-    monkeypatch.setattr(follower, "MARK_MS", 100)
+    monkeypatch.setattr(capture, "TICK_SECONDS", 0.05)
+    monkeypatch.setattr(capture, "EMPTY_FILE_MS", 100)
     monkeypatch.setattr(archiver, "USERS_SECONDS", 0.1)
 
 
@@ -41,14 +41,14 @@ class Following:
     """An archiver in a thread of this process. `options` are those of `Archiver`."""
 
     def __init__(self, archive: Archive, *urls: str, **options: float) -> None:
-        def rotated(turn: int) -> list[str]:
-            return [*urls[turn % len(urls) :], *urls[: turn % len(urls)]]
+        def rotated(attempt: int) -> list[str]:
+            return [*urls[attempt % len(urls) :], *urls[: attempt % len(urls)]]
 
         self.archive, self.urls = archive, urls
         self.log: list[str] = []
         self.archiver = archiver.Archiver(
-            archive, lambda turn: follower.WatchClient(rotated(turn), 30),
-            lambda turn: Client(rotated(turn), 30), self.log.append, **options)
+            archive, lambda attempt: capture.WatchClient(rotated(attempt), 30),
+            lambda attempt: Client(rotated(attempt), 30), self.log.append, **options)
         self._loop = asyncio.new_event_loop()
         self._task = self._loop.create_task(self.archiver.run())
         self._thread = threading.Thread(target=self._run)
@@ -75,7 +75,7 @@ class Following:
 
 def wait_archived(archive: Archive, client: Client) -> Period:
     """Waits until the newest period has the cluster's present revision and time."""
-    now_ms, header = follower.now_ms(), client.range("any").header
+    now_ms, header = capture.now_ms(), client.range("any").header
     found: list[Period] = []
 
     def is_archived() -> bool:
@@ -119,7 +119,7 @@ class ArchiverProcess(Server):
         self.address = f"127.0.0.1:{port}"
         super().__init__(
             [*CLI, "backup", "--follow", f"--to={place}", f"--endpoints={urls}",
-             f"--listen-metrics={self.address}", *flags], lambda line: "archiving history" in line)
+             f"--listen-metrics={self.address}", *flags], lambda line: "archiving timeline" in line)
 
     def lag(self) -> float:
         _, page = ask(int(self.address.partition(":")[2]), "GET", "/metrics")

@@ -67,8 +67,8 @@ def received(node: Node) -> int:
 
 def durable(node: Node) -> int:
     """Returns how many bytes of the incoming snapshot would survive a restart."""
-    marks = [node.data_dir / "member" / "state" / p / RECEIVED for p in left_over(node)]
-    return sum(int(mark.read_text().split()[2]) for mark in marks if mark.exists())
+    files = [node.data_dir / "member" / "state" / p / RECEIVED for p in left_over(node)]
+    return sum(int(file.read_text().split()[2]) for file in files if file.exists())
 
 
 def resume_offset(node: Node) -> int:

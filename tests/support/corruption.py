@@ -28,7 +28,7 @@ from tests.support.cluster import Cluster
 from tests.support.live_database import wait_flushed
 from tests.support.node import Node
 
-MARK = b"needle-in-the-map-"
+NEEDLE = b"needle-in-the-map-"
 KEYS = 200
 ALARM_SECONDS_MAX = 60.0
 REPAIR_SECONDS_MAX = 60.0
@@ -40,7 +40,7 @@ def load(node: Node, keys: int = KEYS) -> None:
     """Writes values that are easy to find in the database file."""
     with Client(node.endpoint, timeout=60) as client:
         for at in range(0, keys, 50):
-            items = [(b"key/%d" % n, MARK + b"%06d" % n + b"x" * 500) for n in range(at, at + 50)]
+            items = [(b"key/%d" % n, NEEDLE + b"%06d" % n + b"x" * 500) for n in range(at, at + 50)]
             client.put_batch(items)
 
 
@@ -52,7 +52,7 @@ def database_file(node: Node) -> Path:
 
 @contextlib.contextmanager
 def held(node: Node) -> Iterator[None]:
-    """Delays a member's repair by preventing it from writing its quarantine marker.
+    """Delays a member's repair by preventing it from writing its quarantine file.
 
     If the member finds corruption during the block, it only refuses requests.
     """
@@ -72,7 +72,7 @@ def flip(node: Node, seed: int, keys: int = KEYS) -> int:
     wait_flushed(node)
     path = database_file(node)
     number = random.Random(seed).randrange(keys)
-    needle = MARK + b"%06d" % number
+    needle = NEEDLE + b"%06d" % number
     places = []
     with path.open("r+b") as file:
         data = file.read()
@@ -218,7 +218,7 @@ class Probe(Watcher):
 
 
 @dataclass
-class Timeline:
+class RepairTimes:
     """Seconds from the corruption to the alarm and to the repair, as seen by another member."""
 
     alarm: float
@@ -243,7 +243,7 @@ def alarmed(status: rpcpb.StatusResponse) -> set[int]:
     return {int(number) for number in re.findall(r"memberID:(\d+)\s+alarm:CORRUPT", text)}
 
 
-def follow(cluster: Cluster, corrupt: Node, ident: int, began: float) -> Timeline:
+def follow(cluster: Cluster, corrupt: Node, ident: int, began: float) -> RepairTimes:
     """Waits for the alarm and the repair of the corrupt member, whose id is `ident`."""
     witness = next(node for node in cluster.nodes if node is not corrupt)
     refused: set[str] = set()
@@ -274,4 +274,4 @@ def follow(cluster: Cluster, corrupt: Node, ident: int, began: float) -> Timelin
     finally:
         stop.set()
         prober.join()
-    return Timeline(alarm, time.monotonic() - began, sorted(refused))
+    return RepairTimes(alarm, time.monotonic() - began, sorted(refused))

@@ -28,11 +28,11 @@ class Event(NamedTuple):
     value: str
 
 
-class Follower(threading.Thread):
+class EventReader(threading.Thread):
     """Watches `prefix` from `revision` on, starting at member `first`."""
 
     def __init__(self, hosts: Sequence[str], first: int, prefix: bytes, revision: int) -> None:
-        super().__init__(name=f"follower-{first}", daemon=True)
+        super().__init__(name=f"event_reader-{first}", daemon=True)
         self.hosts = hosts
         self.at = first
         self.prefix = prefix

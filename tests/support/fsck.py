@@ -1,7 +1,7 @@
 """Checks the invariants of a store against the model's history.
 
 `check_state` rereads every tree. It compares records with the model, and index entries and history
-marks with the records. It also runs the scrubber's checks, and can verify that freeing left no
+entries with the records. It also runs the scrubber's checks, and can verify that freeing left no
 record that is invisible at every revision.
 """
 
@@ -89,13 +89,13 @@ def check_index(store: Store, records: dict[tuple[int, int], Record]) -> None:
             assert (stored.entry.deleted, stored.entry.depth) == (
                 record.flags & TOMBSTONE, record.depth)
             entries[key] = (record.main, record.sub)
-        marks = [struct.unpack(">QQI", key)[1:] for key, _ in txn.items(TREE_HIST)]
+        entries = [struct.unpack(">QQI", key)[1:] for key, _ in txn.items(TREE_HIST)]
     latest: dict[bytes, tuple[int, int]] = {}
     for place in sorted(records):
         latest[record_key(records[place].kv)] = place
     assert entries == latest, "the index doesn't point to the latest records"
     deep = sorted(place for place, record in records.items() if record.depth == 0)
-    assert sorted(marks) == deep, "history marks and records disagree"
+    assert sorted(entries) == deep, "history entries and records disagree"
 
 
 def check_counts(store: Store, model: Mvcc, indexed: set[bytes]) -> None:

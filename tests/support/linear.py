@@ -50,7 +50,7 @@ from kvnode.client.messages import (
 from kvnode.client.results import decode
 from kvnode.proto import rpc_pb2 as rpcpb
 from tests.support.etcd import find
-from tests.support.events import Follower, wrong_events
+from tests.support.events import EventReader, wrong_events
 from tests.support.outcomes import start_all, wait_all
 
 KEYS = 8
@@ -326,7 +326,7 @@ class Recorder(threading.Thread):
 
 
 class Load:
-    """Runs `count` recorders per protocol and one event follower per member.
+    """Runs `count` recorders per protocol and one event reader per member.
 
     `pinned` adds one gRPC client per member that never fails over.
     """
@@ -349,7 +349,7 @@ class Load:
         if pinned:
             callers += [GrpcCaller([host], 0, timeout) for host in hosts]
         first = found.header.revision + 1
-        self.followers = [Follower(hosts, at, b"r/", first) for at in range(len(hosts))]
+        self.event_readers = [EventReader(hosts, at, b"r/", first) for at in range(len(hosts))]
         self.threads = [
             # gRPC clients have even numbers. See `outage`.
             Recorder(at if at < self.pinned_from else 2 * at, caller, self.history, seed)
@@ -357,7 +357,7 @@ class Load:
         ]
 
     def start(self) -> Load:
-        for thread in (*self.threads, *self.followers):
+        for thread in (*self.threads, *self.event_readers):
             thread.start()
         return self
 
@@ -404,12 +404,12 @@ class Load:
             wait_all(asked)
             revisions = {o["revision"] for o in sure}
             self.look_back(client, sorted({*range(history.revision + 1, now + 1)} - revisions))
-        for follower in self.followers:
-            follower.wait(now)
-            wrong = wrong_events(follower.events, history.revision + 1, now, sure)
-            out.seen += len(follower.events)
+        for event_reader in self.event_readers:
+            event_reader.wait(now)
+            wrong = wrong_events(event_reader.events, history.revision + 1, now, sure)
+            out.seen += len(event_reader.events)
             out.events += len(wrong)
-            out.notes += [f"{follower.name}: {text}" for text in wrong[:3]]
+            out.notes += [f"{event_reader.name}: {text}" for text in wrong[:3]]
         for note, pending in zip(sure, asked, strict=True):
             kvs = decode(Kind.RANGE, pending.result()).kvs
             there = [(kv.value.decode(), kv.mod_revision) for kv in kvs]

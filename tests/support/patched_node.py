@@ -16,7 +16,7 @@ long. The node's processes are forked from this one, so they inherit the patches
 | KVNODE_TEST_MAP_BYTES | address space reserved for the database |
 | KVNODE_TEST_FORMAT=N | base/versions.FORMAT, to simulate a future version of kvnode |
 | KVNODE_TEST_NO_WINDOW=1 | exactly-once execution is disabled |
-| KVNODE_TEST_READ_BARRIER=1 | a sole voter confirms its reads with consensus too |
+| KVNODE_TEST_READ_INDEX=1 | a sole voter confirms its reads with consensus too |
 | KVNODE_TEST_SHARE_TABLES=1 | the test can read the memtables (support/live_database) |
 """
 
@@ -131,7 +131,7 @@ def no_window(_: str) -> None:
     forget_sessions(setattr)
 
 
-def read_barrier(_: str) -> None:
+def read_index(_: str) -> None:
     from kvnode.server.gateway import reading
 
     reading.SOLE = 0        # type: ignore[attr-defined]
@@ -155,7 +155,7 @@ CHANGES: dict[str, Callable[[str], None]] = {
     for change in (
         apply_bug, connection_bug, early_cut, export_bytes_per_second, export_stall_seconds, format,
         heartbeat_speed, lease_checkpoint_seconds, log_kept_bytes, map_bytes, no_window,
-        read_barrier, share_tables,
+        read_index, share_tables,
     )
 }
 

@@ -14,10 +14,10 @@ from kvnode.proto import kv_pb2, rpc_pb2
 
 
 class Recording:
-    """A history that begins at `time_ms`, with a snapshot of the client's store."""
+    """A timeline that begins at `time_ms`, with a snapshot of the client's store."""
 
-    def __init__(self, archive: Archive, history: str, client: Client, time_ms: int) -> None:
-        self.archive, self.history, self.client = archive, history, client
+    def __init__(self, archive: Archive, timeline: str, client: Client, time_ms: int) -> None:
+        self.archive, self.timeline, self.client = archive, timeline, client
         self.last = client.range("any").revision
         self.snapshot(time_ms)
         self._store(self.last, [], time_ms)
@@ -26,8 +26,8 @@ class Recording:
         """Stores the state of the client's store, which must be at revision `last`."""
         receive(self.client.snapshot(), file := io.BytesIO())
         self.archive.add(io.BytesIO(file.getvalue()), Backup(
-            time_ms // 1000, cluster_of(self.history), self.last, self.last, 0, file.tell(),
-            "3.7.0", history=self.history))
+            time_ms // 1000, cluster_of(self.timeline), self.last, self.last, 0, file.tell(),
+            "3.7.0", timeline=self.timeline))
 
     def write(self, events: Sequence[kv_pb2.Event], time_ms: int, late: bool = False) -> None:
         """Stores the next revisions in one file. All get this time, and the author alice."""
@@ -42,7 +42,7 @@ class Recording:
         for event in response.events:
             event.kv.stamp.CopyFrom(stamp)
         hour = time.strftime("%Y-%m-%dT%H", time.gmtime(time_ms // 1000))
-        file = ChangeFile(self.history, hour, first, self.last, time_ms, time_ms, 0, late)
+        file = ChangeFile(self.timeline, hour, first, self.last, time_ms, time_ms, 0, late)
         write_changes(self.archive, file, response.SerializeToString(), {})
 
     def catch_up(self, time_ms: int, late: bool = False) -> None:

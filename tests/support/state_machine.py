@@ -119,8 +119,8 @@ class Pair:
         assert machine.alarms == sorted(mvcc.alarms)
         of_one = sorted(member for alarm, member in mvcc.of_one if alarm == 2)
         assert machine.quarantined == of_one
-        marks = machine.hash_marks()
-        assert marks[machine.applied_index] == machine.state_hash
+        hashes = machine.state_hashes()
+        assert hashes[machine.applied_index] == machine.state_hash
         assert machine.session_count == len(self.model.sessions)
         assert machine.state_hash == mvcc.hash
 

@@ -1,4 +1,4 @@
-"""Checks generated text between the markers `NAME: begin` and `NAME: end` in a file.
+"""Checks generated text between the comments `NAME: begin` and `NAME: end` in a file.
 
 A difference fails the test. With KVNODE_REWRITE=1 the text is regenerated instead.
 """
@@ -9,7 +9,7 @@ import os
 from collections.abc import Iterable
 from pathlib import Path
 
-MARKS = {".md": "<!-- {} -->", ".pxd": "# {}"}
+COMMENTS = {".md": "<!-- {} -->", ".pxd": "# {}"}
 
 
 def table(head: str, rows: Iterable[Iterable[str]]) -> list[str]:
@@ -20,7 +20,7 @@ def table(head: str, rows: Iterable[Iterable[str]]) -> list[str]:
 
 def check(path: Path, name: str, lines: Iterable[str]) -> None:
     """Asserts that the section `name` of the file consists of these lines."""
-    begin, end = (MARKS[path.suffix].format(f"{name}: {word}") for word in ("begin", "end"))
+    begin, end = (COMMENTS[path.suffix].format(f"{name}: {word}") for word in ("begin", "end"))
     text = path.read_text()
     before, rest = text.split(begin + "\n")
     found, after = rest.split(end)

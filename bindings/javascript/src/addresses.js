@@ -6,7 +6,7 @@ import dns from 'node:dns/promises';
 export class Addresses {
   endpoint; // The one that was looked up last.
   #endpoints;
-  #turn = 0;
+  #position = 0;
   #untried = [];
 
   constructor(endpoints) {
@@ -16,7 +16,7 @@ export class Addresses {
   /** Returns the tcp:// URL to try. */
   async next() {
     if (this.#untried.length === 0) {
-      this.endpoint = this.#endpoints[this.#turn++ % this.#endpoints.length];
+      this.endpoint = this.#endpoints[this.#position++ % this.#endpoints.length];
       const [, host, port] = this.endpoint.match(/^tcp:\/\/\[?(.+?)\]?:(\d+)$/);
       this.#untried = (await dns.lookup(host, { all: true })).map(
         ({ address, family }) => `tcp://${family === 6 ? `[${address}]` : address}:${port}`);

@@ -80,10 +80,10 @@ export class Link {
   async #stayConnected(endpoints, curve) {
     const addresses = new Addresses(endpoints);
     let timeouts = 0; // Of handshakes, since a member last responded.
-    for (let turn = 0; !this.#closed; turn++) {
+    for (let attempt = 0; !this.#closed; attempt++) {
       const helloMs = FIRST_HELLO_MS * 2 ** Math.floor(timeouts / endpoints.length);
       try {
-        if (turn > 0) this.#connection = this.#newConnection(curve);
+        if (attempt > 0) this.#connection = this.#newConnection(curve);
         await this.#useConnection(addresses, Math.min(helloMs, LAST_HELLO_MS));
         if (!this.#connection.limits) this.#lastFailure = `no response from ${addresses.endpoint}`;
         timeouts = this.#connection.limits ? 0 : timeouts + this.#connection.timedOut;

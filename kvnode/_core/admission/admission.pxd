@@ -1,4 +1,4 @@
-"""The gate that every client request passes. See admission.pyx."""
+"""Admission, which every client request passes. See admission.pyx."""
 
 from libc.stdint cimport int64_t, uint32_t
 

@@ -1,4 +1,4 @@
-"""The gate that every client request passes: it identifies the user and checks permissions.
+"""Admission, which every client request passes. It identifies the user and checks permissions.
 
 `http2.streams` calls it for each gRPC, JSON and WebSocket message, `native_requests` and
 `server/gateway/native_admin` for native requests. Permissions on keys are checked where the request
@@ -14,7 +14,7 @@ Python provides three callbacks:
 Invariants:
 1. With authentication off, a message costs one flag test and a read one comparison.
 2. This member's database may lag behind another's, so a refused request is checked again after a
-   read barrier (`Streams.park`).
+   read index (`Streams.park`).
 3. A quarantined member cannot identify users. It reports its status to anyone and refuses the rest.
 """
 
@@ -58,7 +58,7 @@ cdef class Login:
 
 
 cdef class Admission:
-    """The gate of one gateway."""
+    """Admits the requests of one gateway."""
 
     def __cinit__(self):
         grants_init(&self.grants)
@@ -127,7 +127,7 @@ cdef class Admission:
             return self.named(name)
         cdef Login login = self.logins.get(token)
         if login is None or login.has_expired():
-            # If authentication seems to be off, a read barrier must confirm that.
+            # If authentication seems to be off, a read index must confirm that.
             return <uint32_t> self.user_of(token, b"") if self.on else USER_UNRESOLVED
         login.used = True
         return login.user
@@ -147,14 +147,14 @@ cdef class Admission:
         return user
 
     cdef uint32_t resolve(self, bytes token, bytes name) noexcept:
-        """Repeats `identify` after a read barrier. The result is final."""
+        """Repeats `identify` after a read index. The result is final."""
         cdef uint32_t user = self.identify(token, name)
         if is_unresolved(user):
             if not token:
                 self.names[name] = <uint32_t> USER_UNKNOWN
                 return USER_UNKNOWN
             if not self.on and len(token) <= TOKEN_BYTES_MAX:
-                # Spare later calls the barrier. Anyone can invent tokens, so the cache is bounded.
+                # Spare later calls the wait. Anyone can invent tokens, so the cache is bounded.
                 if len(self.logins) >= NAMES_MAX:
                     self.logins = {}
                 self.logins[token] = Login(<uint32_t> USER_INVALID)

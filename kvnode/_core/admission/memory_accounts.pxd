@@ -6,7 +6,7 @@ from libcpp.list cimport list as linked_list
 from libcpp.vector cimport vector
 
 cdef enum:
-    TURN_BYTES_PER_WORK = 32     # a client's turn ends after about six slices
+    BYTES_PER_WORK = 32          # a client's allowance lasts for about six slices
 
 # Identifies a request. It stays safe to use after the client has gone.
 cdef struct RequestHandle:
@@ -94,15 +94,15 @@ cdef class MemoryAccounts:
         a.out_bytes += n
         self.out_bytes += n
         if n > 0:
-            self.count_turn(a, n)
-    cdef inline void count_turn(self, Account *a, int64_t n) noexcept nogil:
+            self.use_allowance(a, n)
+    cdef inline void use_allowance(self, Account *a, int64_t n) noexcept nogil:
         if a.turn != self.turn:
             a.turn = self.turn
             a.turn_bytes = 0
         a.turn_bytes += n
-    # Counts the work of a read, so that reads with small responses also use up a client's turn.
+    # Counts the work of a read, so that reads with small responses also use up the allowance.
     cdef inline void count_work(self, Account *a, uint64_t work) noexcept nogil:
-        self.count_turn(a, work * TURN_BYTES_PER_WORK)
+        self.use_allowance(a, work * BYTES_PER_WORK)
     cdef inline void count_shared(self, Account *a, int64_t n) noexcept nogil:
         a.out_bytes += n
         self.shared_bytes += n
@@ -115,7 +115,7 @@ cdef class MemoryAccounts:
     # Whether the client's requests must wait until it reads responses.
     cdef bint full(self, const Account *a) noexcept nogil
     # Whether the client has had its share of this turn, so that its reads wait for the next.
-    cdef bint had_turn(self, const Account *a) noexcept nogil
+    cdef bint used_allowance(self, const Account *a) noexcept nogil
 
     cdef int wait(self, const RequestHandle *ref, int kind, int flags, const Origin *origin,
                   const uint8_t *p, size_t n) except -1

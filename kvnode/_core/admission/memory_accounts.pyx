@@ -38,7 +38,7 @@ cdef enum:
     ESTIMATE_MIN = 256
     LONGS_MAX = 100              # long reads per client; a turn reads only two slices
     LONG_BYTES = 16384           # the cost of a long read besides its response
-    TURN_BYTES = 2097152         # response bytes per client and turn
+    ALLOWANCE_BYTES = 2097152    # response bytes per client and turn
     MODEST_BYTES = 65536         # a client that holds no more is served even without free memory
     MEASURE_NS = 2000000
     ADMIT_MAX = 16               # paused connections that a tick resumes after congestion
@@ -113,7 +113,7 @@ cdef class MemoryAccounts:
 
     cdef bint over_limit(self, const Account *a) noexcept nogil:
         cdef int64_t held = a.in_bytes + a.out_bytes
-        # A share can be smaller than one request, which waits for its turn and is not refused.
+        # A share can be smaller than one request, which waits for memory and is not refused.
         return a.number != 0 and (held > self.one_max or self.exhausted and held > MODEST_BYTES
                                   or held > self.one_max // 4 and self.above_share(held))
 
@@ -121,8 +121,8 @@ cdef class MemoryAccounts:
         return a.number != 0 and (a.out_bytes > self.responses_max or a.longs >= LONGS_MAX
                                   or self.above_share(a.out_bytes))
 
-    cdef bint had_turn(self, const Account *a) noexcept nogil:
-        return a.number != 0 and a.turn == self.turn and a.turn_bytes > TURN_BYTES
+    cdef bint used_allowance(self, const Account *a) noexcept nogil:
+        return a.number != 0 and a.turn == self.turn and a.turn_bytes > ALLOWANCE_BYTES
 
     # --- connections that wait ------------------------------------------------------------------
 

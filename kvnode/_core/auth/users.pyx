@@ -33,7 +33,7 @@ TOKEN_BYTES = 32
 log = logging.getLogger("auth")
 
 
-class Refusal(Exception):
+class AuthRefusal(Exception):
     """Refuses the request. The argument is a code from base/codes."""
 
 
@@ -58,7 +58,7 @@ def parse(message: bytes) -> list:
     try:
         return decode_fields(message)
     except DecodeError:
-        raise Refusal(CODE_MALFORMED) from None
+        raise AuthRefusal(CODE_MALFORMED) from None
 
 
 def key_range(permission: bytes) -> tuple:
@@ -100,16 +100,16 @@ class Change:
         """Returns the record of a user or role, or refuses with the code `if_missing`."""
         record = self.tree.get(prefix + name) if len(name) <= NAME_BYTES_MAX else None
         if record is None:
-            raise Refusal(if_missing)
+            raise AuthRefusal(if_missing)
         return record
 
     def check_new_name(self, prefix: bytes, name: bytes, if_empty, if_taken) -> None:
         if not name:
-            raise Refusal(if_empty)
+            raise AuthRefusal(if_empty)
         if len(name) > NAME_BYTES_MAX:
-            raise Refusal(CODE_NAME_TOO_LONG)
+            raise AuthRefusal(CODE_NAME_TOO_LONG)
         if self.tree.get(prefix + name) is not None:
-            raise Refusal(if_taken)
+            raise AuthRefusal(if_taken)
 
     def user(self, name: bytes, if_missing=CODE_USER_NOT_FOUND) -> User:
         return User(name, self.load(USER, name, if_missing))
@@ -150,7 +150,7 @@ class Change:
 
     def enable(self, message: list) -> None:
         if not self.enabled and ROOT not in self.user(ROOT, CODE_ROOT_USER_NOT_EXIST).roles:
-            raise Refusal(CODE_ROOT_ROLE_NOT_EXIST)
+            raise AuthRefusal(CODE_ROOT_ROLE_NOT_EXIST)
         self.enabled = True
 
     def disable(self, message: list) -> None:
@@ -170,7 +170,7 @@ class Change:
         try:
             return base64.b64decode(text, validate=True)
         except binascii.Error:
-            raise Refusal(CODE_NO_PASSWORD_USER) from None
+            raise AuthRefusal(CODE_NO_PASSWORD_USER) from None
 
     def user_add(self, message: list) -> None:
         account = User(value_of(message, 1))
@@ -183,7 +183,7 @@ class Change:
     def user_delete(self, message: list) -> None:
         name = value_of(message, 1)
         if self.enabled and name == ROOT:
-            raise Refusal(CODE_INVALID_AUTH_MGMT)
+            raise AuthRefusal(CODE_INVALID_AUTH_MGMT)
         self.log_out(self.user(name))
         self.tree.delete(USER + name)
         self.bump_revision()
@@ -207,10 +207,10 @@ class Change:
     def user_revoke_role(self, message: list) -> None:
         name, role = value_of(message, 1), value_of(message, 2)
         if self.enabled and name == role == ROOT:
-            raise Refusal(CODE_INVALID_AUTH_MGMT)
+            raise AuthRefusal(CODE_INVALID_AUTH_MGMT)
         account = self.user(name)
         if role not in account.roles:
-            raise Refusal(CODE_ROLE_NOT_GRANTED)
+            raise AuthRefusal(CODE_ROLE_NOT_GRANTED)
         account.roles.remove(role)
         self.store(account)
         self.bump_revision()
@@ -226,7 +226,7 @@ class Change:
     def role_delete(self, message: list) -> None:
         role = value_of(message, 1)
         if self.enabled and role == ROOT:
-            raise Refusal(CODE_INVALID_AUTH_MGMT)
+            raise AuthRefusal(CODE_INVALID_AUTH_MGMT)
         self.role(role)
         self.tree.delete(ROLE + role)
         for name, record in self.tree.scan(USER):
@@ -243,11 +243,11 @@ class Change:
         """
         given = [value for field, value in message if field == 2 and isinstance(value, bytes)]
         if not given:
-            raise Refusal(CODE_PERMISSION_NOT_GIVEN)
+            raise AuthRefusal(CODE_PERMISSION_NOT_GIVEN)
         parts = parse(given[-1])
         key, end = value_of(parts, 2), value_of(parts, 3)
         if not key or (end and end != b"\0" and key >= end):
-            raise Refusal(CODE_INVALID_AUTH_MGMT)
+            raise AuthRefusal(CODE_INVALID_AUTH_MGMT)
         name = value_of(message, 1)
         permissions = self.role(name)
         new = [(field, value) for field, value in ((1, value_of(parts, 1, 0)), (2, key), (3, end))
@@ -267,7 +267,7 @@ class Change:
         permissions = self.role(name)
         left = [permission for permission in permissions if key_range(permission) != wanted]
         if len(left) == len(permissions):
-            raise Refusal(CODE_PERMISSION_NOT_GRANTED)
+            raise AuthRefusal(CODE_PERMISSION_NOT_GRANTED)
         self.store_role(name, left)
         self.bump_revision()
 
@@ -280,7 +280,7 @@ class Change:
             token, number = value_of(parts, 1), value_of(parts, 2, 0)
             stamp, idle = value_of(parts, 3, 0), value_of(parts, 4, 0)
             if len(token) != TOKEN_BYTES or number >> 32 or idle >> 32:
-                raise Refusal(CODE_MALFORMED)
+                raise AuthRefusal(CODE_MALFORMED)
             record = self.tree.get(TOKEN + token)
             if field == 1:
                 self.issue_token(token, number)
@@ -293,7 +293,7 @@ class Change:
         """Stores a new token, unless the user has since been deleted or changed its password."""
         record = self.tree.get(NUMBER + big(number))
         if record is None or not self.enabled:
-            raise Refusal(CODE_AUTH_FAILED if self.enabled else CODE_AUTH_NOT_ENABLED)
+            raise AuthRefusal(CODE_AUTH_FAILED if self.enabled else CODE_AUTH_NOT_ENABLED)
         if int.from_bytes(record[:4], "little") >= TOKENS_PER_USER_MAX:
             ((rest, _),) = self.tree.scan(OLDEST + big(number), 1)
             self.revoke_token(rest[8:], self.tree.get(TOKEN + rest[8:]))
@@ -342,7 +342,7 @@ cdef int auth_execute(const kv_store *ops, void *txn, int kind, kv_slice body, u
             change = Change(auth_tree(ops, txn), epoch[0], index)
             RULES[kind](change, parse(body.p[:body.n] if body.n else b""))
             epoch[0] = change.revision << 1 | change.enabled
-        except Refusal as refusal:
+        except AuthRefusal as refusal:
             code[0] = refusal.args[0]
         except CorruptionError:
             return REC_CORRUPT

@@ -95,9 +95,9 @@ cdef int env_code(int status) noexcept nogil
 
 cdef size_t res_open_group(kv_buf *b, uint32_t slot, uint64_t incarnation, uint8_t state,
                            uint8_t code) noexcept nogil
-# To add a result, call res_open, append the body, and pass the returned mark to res_close.
+# To add a result, call res_open, append the body, and pass the returned offset to res_close.
 cdef size_t res_open(kv_buf *b, size_t group_at, uint8_t kind) noexcept nogil
-cdef void res_close(kv_buf *b, size_t group_at, size_t mark, uint8_t code) noexcept nogil
+cdef void res_close(kv_buf *b, size_t group_at, size_t open_at, uint8_t code) noexcept nogil
 # Writes a refused group. It has no results, and `code` applies to all its `count` requests.
 cdef void res_refuse_group(kv_buf *b, uint32_t slot, uint64_t incarnation, uint32_t count,
                            uint8_t code) noexcept nogil

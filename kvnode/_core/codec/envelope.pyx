@@ -235,11 +235,11 @@ cdef size_t res_open(kv_buf *b, size_t group_at, uint8_t kind) noexcept nogil:
     return append(b, &h, RES_REQUEST_BYTES)
 
 
-cdef void res_close(kv_buf *b, size_t group_at, size_t mark, uint8_t code) noexcept nogil:
+cdef void res_close(kv_buf *b, size_t group_at, size_t open_at, uint8_t code) noexcept nogil:
     if not b.err:
-        result = <ShortHeader *>(b.p + mark)
+        result = <ShortHeader *>(b.p + open_at)
         result.first = code
-        result.size = b.n - mark - RES_REQUEST_BYTES
+        result.size = b.n - open_at - RES_REQUEST_BYTES
         group = <ResultsHeader *>(b.p + group_at)
         group.count += 1
         group.size = b.n - group_at - RES_GROUP_BYTES

@@ -177,7 +177,7 @@ cdef size_t range_finish_size(const RangeReq *r, bint more, int64_t count) noexc
 # (OP_TXN: txn_begin again), op_close(m). An op of OP_NONE is opened and closed with nothing inside.
 cdef void txn_begin(kv_buf *b, const RespHeader *h, bint succeeded) noexcept nogil
 cdef size_t op_open(kv_buf *b, int kind) noexcept nogil
-cdef void op_close(kv_buf *b, int kind, size_t mark) noexcept nogil
+cdef void op_close(kv_buf *b, int kind, size_t open_at) noexcept nogil
 
 # kvnodepb.BatchResponse: put_header, refusals in index order, batch_finish.
 cdef void batch_refuse(kv_buf *b, uint32_t index, uint32_t code) noexcept nogil

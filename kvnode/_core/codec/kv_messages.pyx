@@ -380,18 +380,18 @@ cdef size_t op_open(kv_buf *b, int kind) noexcept nogil:
 
     For OP_NONE, the first two bytes are already a complete, empty ResponseOp.
     """
-    cdef size_t mark = b.n + 2
+    cdef size_t open_at = b.n + 2
     kv_put_bytes(b, b"\x1a\0\0\0", 2 if kind == OP_NONE else 4)
-    return mark
+    return open_at
 
 
-cdef void op_close(kv_buf *b, int kind, size_t mark) noexcept nogil:
+cdef void op_close(kv_buf *b, int kind, size_t open_at) noexcept nogil:
     """Fills in both lengths. If they need more space, the response moves once (0.05 ms per MiB)."""
     if kind == OP_NONE:
         return
-    cdef size_t inner = b.n - mark - 2
+    cdef size_t inner = b.n - open_at - 2
     cdef size_t outer = 1 + kv_varint_size(inner) + inner
-    cdef uint8_t *d = insert_gap(b, mark, kv_varint_size(inner) + kv_varint_size(outer) - 2)
+    cdef uint8_t *d = insert_gap(b, open_at, kv_varint_size(inner) + kv_varint_size(outer) - 2)
     if d != NULL:
         d = kv_varint_write(d - 1, outer)
         d[0] = <uint8_t>(kind << 3 | 2)

@@ -28,20 +28,20 @@ from kvnode._core.codec.kv_messages cimport KeyValue, decode_kv
 from kvnode._core.codec.stamp_messages cimport StampMessage, decode_stamp, stamp_of_kv
 from kvnode._core.etcd_files.bolt_reader cimport BoltReader, Walk
 from kvnode._core.etcd_files.bolt_format cimport fnv1a
+from kvnode._core.mvcc.eras cimport eras_add, eras_store
 from kvnode._core.mvcc.lease_keys cimport (
     LEASE_KEY_BYTES, lease_attach, lease_detach, lease_entry,
 )
 from kvnode._core.lease.leases cimport Lease, lease_put, lease_ttl_max
 from kvnode._core.mvcc.counts cimport counter_build
 from kvnode._core.mvcc.key_index cimport (
-    HIST_STRIDE, META_TOMBSTONE, SHORT_KEY_MAX, Meta, hist_put, index_get, index_write, value_mark,
+    HIST_STRIDE, META_TOMBSTONE, SHORT_KEY_MAX, Meta, hist_put, index_get, index_write, size_code,
 )
 from kvnode._core.mvcc.records cimport (
     REC_CORRUPT, REC_FAILED, REC_NOMEM, REC_NONE, REC_OK, REC_TOMBSTONE, Stamp, append_record,
     check_memory,
 )
 from kvnode._core.mvcc.stamps cimport hold_message, number_author
-from kvnode._core.mvcc.timeline cimport timeline_add, timeline_store
 from kvnode._core.mvcc.writer cimport Writer, find_lease, fold, writer_free, writer_init
 from kvnode._core.storage.store cimport (
     ST_NOTFOUND, ST_OK, TREE_LEASE_KEYS, TREE_SESSIONS, Store,
@@ -237,7 +237,7 @@ cdef class Importer:
         with self.begin() as txn:
             if not self.add_missing_leases():
                 raise DiskError("cannot store the leases")
-            self.check(timeline_store(&self.w.timeline, self.w.ops, self.w.txn))
+            self.check(eras_store(&self.w.eras, self.w.ops, self.w.txn))
             with nogil:
                 counter_build(&self.w.counter, self.w.txn, min(self.revision, self.upto))
             txn.commit()
@@ -247,10 +247,10 @@ cdef class Importer:
     def pass_time(self, WriteTxn txn not None, uint64_t revision, int64_t raised):
         """Gives the time of `revision`, the last one imported, to the one that it is raised to."""
         if revision != self.stamped:        # it has no record, so its time is unknown
-            timeline_add(&self.w.timeline, revision, 0, 0)
+            eras_add(&self.w.eras, revision, 0, 0)
         elif raised != <int64_t>revision:
-            timeline_add(&self.w.timeline, raised, 0, raised)
-        self.check(timeline_store(&self.w.timeline, self.w.ops, txn.txn))
+            eras_add(&self.w.eras, raised, 0, raised)
+        self.check(eras_store(&self.w.eras, self.w.ops, txn.txn))
 
     cdef WriteTxn begin(self):
         cdef WriteTxn txn = WriteTxn(self.store)
@@ -343,7 +343,7 @@ cdef class Importer:
                     self.stamps.current.p, self.stamps.current.n), &stamp):
                 return REC_CORRUPT
             w.stamp = Stamp(stamp.time_ms, 0, stamp.message.n != 0)
-            timeline_add(&w.timeline, main, stamp.time_ms, 0)
+            eras_add(&w.eras, main, stamp.time_ms, 0)
             rc = number_author(&w.authors, w.ops, w.txn, stamp.kind, stamp.author, &w.stamp.author)
         if rc == REC_OK and w.stamp.has_message:
             rc = hold_message(w.ops, w.txn, main, stamp.message, 1)
@@ -367,7 +367,7 @@ cdef class Importer:
             return REC_OK
         if decode_kv(value.p, value.n, &kv) != 0:
             return REC_CORRUPT
-        if kv.key.n == 0:              # the mark that `etcdutl --bump-revision` leaves
+        if kv.key.n == 0:              # the record that `etcdutl --bump-revision` leaves
             return REC_OK
         kv.mod_revision = <int64_t>main
         memset(&new, 0, sizeof(Meta))
@@ -383,7 +383,7 @@ cdef class Importer:
             new.create = <uint64_t>kv.create_revision
             new.version = <uint64_t>kv.version
             new.lease = <uint64_t>kv.lease
-            new.value_mark = value_mark(kv.value.n)
+            new.size_code = size_code(kv.value.n)
         rc = self.add_stamp(main, value) or self.replace_entry(kv.key, &new, &old)
         if rc == REC_OK:
             rc = append_record(self.w.ops, self.w.txn, main, <uint32_t>sub,

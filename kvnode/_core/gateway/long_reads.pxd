@@ -9,17 +9,17 @@ from kvnode._core.bytes.buf cimport kv_buf
 from kvnode._core.codec.kv_messages cimport RangeReq, RespHeader
 from kvnode._core.gateway.responses cimport RequestHandle, ResponseWriter, ResponseWriters
 from kvnode._core.http2.calls cimport Calls
-from kvnode._core.mvcc.ranges cimport RangeMark, RangeReader, RangeState
+from kvnode._core.mvcc.ranges cimport RangePosition, RangeReader, RangeState
 from kvnode._core.mvcc.read_only_txn cimport ReadOnlyTxn
 
 cdef cppclass LongRead:
     RequestHandle ref
     int mode
-    bint is_txn            # it uses `txn` instead of `req`, `state` and `mark`
+    bint is_txn            # it uses `txn` instead of `req`, `state` and `saved`
     ReadOnlyTxn txn
     RangeReq req
     RangeState state
-    RangeMark mark         # the start of the current message
+    RangePosition saved    # the start of the current message
     RespHeader head
     vector[uint8_t] body   # `req` points into this
     kv_buf out

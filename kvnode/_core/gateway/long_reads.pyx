@@ -35,7 +35,7 @@ from kvnode._core.admission.memory_accounts cimport MemoryAccounts
 from kvnode._core.gateway.responses cimport call_of
 from kvnode._core.http2.calls cimport GRPC_RESOURCE_EXHAUSTED
 from kvnode._core.mvcc.ranges cimport (
-    RANGE_MORE, range_back, range_free, range_init, range_mark, range_step,
+    RANGE_MORE, range_back, range_free, range_init, range_save, range_step,
 )
 from kvnode._core.mvcc.read_only_txn cimport (
     read_txn_bytes, read_txn_free, read_txn_init, read_txn_step,
@@ -79,7 +79,7 @@ cdef int read_code(int rc) noexcept nogil:
 cdef void long_free(LongRead *r) noexcept nogil:
     range_free(&r.state)
     read_txn_free(&r.txn)
-    kv_buf_free(&r.mark.at)
+    kv_buf_free(&r.saved.at)
     kv_buf_free(&r.out)
     del r
 
@@ -131,7 +131,7 @@ cdef int64_t next_keys_max(LongRead *r, int64_t stream_bytes) noexcept:
 cdef void start_sizing(LongRead *r, int64_t keys_max) noexcept:
     """Starts the first pass of a RangeStream's next message."""
     r.keys_max = min(keys_max, r.state.limit - r.state.emitted) if r.state.limit else keys_max
-    range_mark(&r.state, &r.mark)
+    range_save(&r.state, &r.saved)
     r.state.size = 0
     r.state.sizing = True
     r.state.stop_hard = False
@@ -193,7 +193,7 @@ cdef class LongReads:
         r.head.revision = r.state.head_revision
         if self.writers.of(ref).calls is not None and not r.req.count_only:
             r.mode = LONG_CHUNKED
-            r.mark.phase = phase
+            r.saved.phase = phase
             r.state.sizing = True
             r.state.size = done_n
         else:
@@ -391,7 +391,7 @@ cdef class LongReads:
         r.state.sizing = False
         r.state.stop_at = r.state.emitted
         r.state.stop_hard = True
-        if range_back(&r.state, &r.mark) != REC_OK:
+        if range_back(&r.state, &r.saved) != REC_OK:
             raise MemoryError
         return False
 

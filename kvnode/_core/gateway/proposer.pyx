@@ -14,7 +14,8 @@ Invariants:
      id.
   5. A proposal is sealed once it exceeds PROPOSAL_BYTES_SOFT. Later requests go into the next.
   6. Unanswered writes contain at most OPEN_SCANS_MAX scans, unless one write has them all. Clients
-     with further scans take turns, so the log never holds a long queue of expensive requests.
+     with further scans are served round-robin, so the log never holds a long queue of expensive
+     requests.
   7. While a disk is full, only writes that can't add data are proposed.
 
 envelope.pyx describes the layout of groups and results.
@@ -438,7 +439,7 @@ cdef class Proposer:
         sealed, self.sealed = self.sealed, []
         return sealed
 
-    def take_marker(self) -> tuple:
+    def take_empty(self) -> tuple:
         """Returns (number, batch) of a proposal without requests, which finishes like any other.
         It needs no session, so it is available even if the session's window is full."""
         cdef RequestHandle ref = self.own.handle(0, 0, 0, 0, 0, USER_NODE)

@@ -1,5 +1,5 @@
 # distutils: language = c++
-"""Queues a gateway's reads for read barriers and answers them. See read_queue.pyx."""
+"""Queues a gateway's reads for read indexes and answers them. See read_queue.pyx."""
 
 from libc.stdint cimport int64_t, uint8_t, uint64_t
 from libcpp.vector cimport vector
@@ -10,11 +10,11 @@ from kvnode._core.admission.memory_accounts cimport MemoryAccounts
 from kvnode._core.admission.admission cimport Admission
 from kvnode._core.gateway.long_reads cimport LongReads
 from kvnode._core.gateway.responses cimport RequestHandle, ResponseWriter, ResponseWriters
+from kvnode._core.mvcc.eras cimport RevisionFinder
 from kvnode._core.mvcc.ranges cimport RangeReader
-from kvnode._core.mvcc.timeline cimport RevisionFinder
 
 cdef enum:
-    READ_SERIALIZABLE = 1    # needs no barrier
+    READ_SERIALIZABLE = 1    # needs no read index
     READ_STREAM = 2          # a RangeStream
     READ_TXN = 4             # a Txn without writes
 

@@ -1,12 +1,13 @@
 # distutils: language = c++
-"""Queues a gateway's reads for read barriers and answers them from snapshots.
+"""Queues a gateway's reads for read indexes and answers them from snapshots.
 
 Every valid Range and read-only Txn comes here, whatever its protocol. server/gateway/reading
-requests the barriers and supplies the snapshots. This module decides which read is answered when.
+requests the read indexes and supplies the snapshots. This module decides which read is answered
+when.
 
 Invariants:
-  1. A read is never answered using a barrier that started before the read arrived. Reads in
-     `waiting` have a barrier. Reads in `arriving` came later and get the next one.
+  1. A read is never answered using a read index that was requested before the read arrived. Reads
+     in `waiting` have a read index. Reads in `arriving` came later and get the next one.
   2. A Range that takes more than a slice continues in `long_reads` and does not delay other reads.
   3. If a client does not read its responses, its reads wait in its account until it does.
   4. Read permission is checked in the snapshot that answers the read.
@@ -90,21 +91,21 @@ cdef class ReadQueue:
 
     @property
     def reads_queued(self) -> int:
-        """The number of reads that have no barrier yet."""
+        """The number of reads that have no read index yet."""
         return self.arriving.items.size()
 
     @property
     def reads_waiting(self) -> int:
-        """The number of reads that wait for their barrier, or for its index to be applied."""
+        """The number of reads that wait for their read index, or for it to be applied."""
         return self.waiting.items.size()
 
     @property
     def reads_serializable(self) -> int:
-        """The number of reads that need no barrier."""
+        """The number of reads that need no read index."""
         return self.serial.items.size()
 
-    def start_barrier(self) -> None:
-        """Assigns the new reads to the next barrier. Request the barrier after this call."""
+    def start_read_index(self) -> None:
+        """Assigns the new reads to the next read index. Request it after this call."""
         assert self.waiting.items.empty()
         swap(self.waiting, self.arriving)
 
@@ -167,7 +168,7 @@ cdef class ReadQueue:
                 self.note(&item, kv_slice(p, item.n), CODE_CANCELLED, 0)
                 continue
             account = self.accounts.of(&item.ref)
-            if self.accounts.full(account) or self.accounts.had_turn(account):
+            if self.accounts.full(account) or self.accounts.used_allowance(account):
                 self.accounts.wait(&item.ref, KIND_RANGE, item.flags, NULL, p, item.n)
                 continue
             if item.flags & READ_TXN:

@@ -54,7 +54,7 @@ cdef cppclass CallState:
     bint deferred              # nghttp2 is waiting for more output
     bint blocked               # the method is waiting for on_space
     bint delivering            # an upcall is reading `input`
-    bint parked                # its messages are waiting for a read barrier (invariant 5)
+    bint parked                # its messages are waiting for a read index (invariant 5)
     bint in_message            # between begin_message and end_message
     bint timed_by_method       # it is left out of take_slow
     const char *http_status

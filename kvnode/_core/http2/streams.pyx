@@ -15,8 +15,8 @@ Invariants:
      client's limit. on_space follows at LOW_BYTES, or at RESERVE_BYTES / 2 while memory is short.
   3. Everything that a stream holds is charged to its client's account until it is released.
   4. on_gone follows on_open exactly once, unless the method calls `finish` first.
-  5. A message that the gate refuses is parked first, because this member's database may lag behind
-     what the client has seen elsewhere. It is refused only if it fails again after a read barrier.
+  5. A message that admission refuses is parked first, because this member's database may lag behind
+     what the client has seen elsewhere. It is refused only if it fails again after a read index.
 """
 
 import zlib
@@ -424,14 +424,14 @@ cdef class Streams(Calls):
         return self.hand_over(s, message, len(message))
 
     cdef int hand_over(self, Stream *s, const uint8_t *p, size_t n) except -1:
-        """Passes a message to its method if the gate admits it, and parks it otherwise."""
+        """Passes a message to its method if it is admitted, and parks it otherwise."""
         cdef Route *r = s.route
         if r.need != NEED_NOTHING and (s.parked or self.admission.admit(s.user, r.need)):
             return self.park(s, p[:n])
         return (<Methods> r.methods).on_message(s.call, r.method, p, n)
 
     cdef int park(self, Stream *s, bytes message) except -1:
-        """Holds back a message. `on_parked` starts a read barrier and then calls `unpark`."""
+        """Holds back a message. `on_parked` requests a read index and then calls `unpark`."""
         key = (s.call.number, s.call.generation)
         if self.accounts.exhausted:
             return self.refuse_for_memory(s)
@@ -444,7 +444,7 @@ cdef class Streams(Calls):
         return 0
 
     def unpark(self, uint32_t number, uint32_t generation, int code) -> None:
-        """Retries parked messages after their read barrier. `code` is the barrier's error, or 0."""
+        """Retries parked messages after their read index. `code` is that request's error, or 0."""
         cdef Call call = Call(number, generation)
         cdef Stream *s = self.find(call)
         cdef bytes message

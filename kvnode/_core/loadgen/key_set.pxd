@@ -95,7 +95,7 @@ cdef class KeySet:
     cdef int64_t stamp_of(self, kv_slice value) noexcept
     cdef int64_t revision_of(self, int64_t index) noexcept
     cdef int encode_put(self, kv_buf *out, int64_t index, int64_t stamp, uint64_t random) except -1
-    cdef uint64_t mark(self, uint64_t id, int64_t revision, int64_t stamp) noexcept
+    cdef uint64_t checksum_of(self, uint64_t id, int64_t revision, int64_t stamp) noexcept
     cdef void on_change(
         self, int64_t index, int64_t revision, int64_t stamp, int64_t compared) noexcept
     cdef bint is_intact(self, Record record) except -1

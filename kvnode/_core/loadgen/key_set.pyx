@@ -157,7 +157,7 @@ cdef class KeySet:
         if self.leases:
             put_int_field(out, 0x18, self.leases[index % len(self.leases)])
 
-    cdef uint64_t mark(self, uint64_t id, int64_t revision, int64_t stamp) noexcept:
+    cdef uint64_t checksum_of(self, uint64_t id, int64_t revision, int64_t stamp) noexcept:
         """Returns what a change adds to a checksum. `stamp` is 0 for a delete."""
         if self.value_min < STAMP_BYTES:
             stamp = stamp != 0
@@ -169,7 +169,7 @@ cdef class KeySet:
         """Records an acknowledged put, or a delete if `stamp` is 0."""
         self.changes += 1
         self.versions += stamp != 0
-        self.checksum += self.mark(scatter(index), revision, stamp)
+        self.checksum += self.checksum_of(scatter(index), revision, stamp)
         self.revision = max(self.revision, revision)
         self.newest = max(self.newest, index)
         self.created += index >= self.count or self.revisions[index] == 0

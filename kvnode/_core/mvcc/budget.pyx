@@ -55,7 +55,7 @@ cdef int64_t size_at(Writer *w, kv_slice key, const Meta *meta, uint64_t revisio
     if not exists(index_at(w.ops, w.txn, key, meta, revision, max(w.compacted, 0), &main, &sub,
                            &steps)):
         return 0
-    if meta.mod_main <= revision and meta.value_mark:
+    if meta.mod_main <= revision and meta.size_code:
         return meta_kv_bytes(key.n, meta)
     must(read_head(w.ops, w.txn, main, sub, &rec))
     return rec.kv_bytes

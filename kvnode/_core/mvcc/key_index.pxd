@@ -24,12 +24,12 @@ ctypedef struct Meta:
     uint32_t mod_sub
     uint8_t flags
     uint8_t depth
-    uint16_t value_mark       # length of the value + 1, or 0 if only the record has it
+    uint16_t size_code        # length of the value + 1, or 0 if only the record has it
 
-cdef inline uint16_t value_mark(size_t n) noexcept nogil:
+cdef inline uint16_t size_code(size_t n) noexcept nogil:
     return <uint16_t> (n + 1) if n < 65535 else 0
 
-# Returns the size of the record's KeyValue message, or 0 if the entry has no value_mark.
+# Returns the size of the record's KeyValue message, or 0 if the entry has no size_code.
 cdef size_t meta_kv_bytes(size_t key_n, const Meta *m) noexcept nogil
 
 cdef inline bint meta_live(const Meta *m) noexcept nogil:

@@ -8,7 +8,7 @@ flush rewrites most pages of this tree:
 
     u8 depth of the latest record | 0x40 for a tombstone | 0x80 with a lease
     varints: mod_main, mod_sub. A tombstone ends here.
-    varints: mod_main - create, version, value_mark, and the lease if there is one
+    varints: mod_main - create, version, size_code, and the lease if there is one
 
 A key of up to 510 bytes is stored as it is. LMDB's limit is 511, so the *name* of a longer key is
 cut: its first 510 bytes and 0x00. The full key is read from the entry's record. If keys share a
@@ -105,7 +105,7 @@ ctypedef struct Step:
 cdef inline int meta_decode(kv_slice value, Meta *m) noexcept nogil:
     cdef kv_rd r = kv_rd(value.p, value.p + value.n, False)
     cdef uint8_t head = kv_get_u8(&r)
-    cdef uint64_t mark = 0
+    cdef uint64_t code = 0
     memset(m, 0, sizeof(Meta))
     m.depth = head % HIST_STRIDE
     m.mod_main = kv_get_varint(&r)
@@ -115,12 +115,12 @@ cdef inline int meta_decode(kv_slice value, Meta *m) noexcept nogil:
     else:
         m.create = m.mod_main - kv_get_varint(&r)
         m.version = kv_get_varint(&r)
-        mark = kv_get_varint(&r)
+        code = kv_get_varint(&r)
     if head & ENTRY_LEASE:
         m.lease = kv_get_varint(&r)
     m.mod_sub = <uint32_t>sub
-    m.value_mark = <uint16_t>mark
-    if r.bad or r.p != r.end or m.mod_main == 0 or m.mod_sub != sub or m.value_mark != mark:
+    m.size_code = <uint16_t>code
+    if r.bad or r.p != r.end or m.mod_main == 0 or m.mod_sub != sub or m.size_code != code:
         return REC_CORRUPT
     return REC_OK
 
@@ -134,7 +134,7 @@ cdef kv_slice meta_encode(uint8_t *space, const Meta *m) noexcept nogil:
     else:
         p = kv_varint_write(p, m.mod_main - m.create)
         p = kv_varint_write(p, m.version)
-        p = kv_varint_write(p, m.value_mark)
+        p = kv_varint_write(p, m.size_code)
     if m.lease:
         space[0] |= ENTRY_LEASE
         p = kv_varint_write(p, m.lease)
@@ -329,13 +329,13 @@ cdef int index_remove(const kv_store *ops, void *txn, kv_slice key) noexcept nog
 
 cdef size_t meta_kv_bytes(size_t key_n, const Meta *m) noexcept nogil:
     cdef KeyValue kv
-    if m.value_mark == 0:
+    if m.size_code == 0:
         return 0
     kv.key.n = key_n
     kv.create_revision = <int64_t>m.create
     kv.mod_revision = <int64_t>m.mod_main
     kv.version = <int64_t>m.version
-    kv.value.n = m.value_mark - 1
+    kv.value.n = m.size_code - 1
     kv.lease = <int64_t>m.lease
     return kv_size(&kv)
 
@@ -348,7 +348,7 @@ cdef bint follow(const Meta *old, bint tombstone, Meta *new) except -1 nogil:
     new.depth = (old.depth + 1) % HIST_STRIDE
     if tombstone:
         new.flags = META_TOMBSTONE
-        new.create = new.version = new.lease = new.value_mark = 0
+        new.create = new.version = new.lease = new.size_code = 0
     elif meta_live(old):
         new.create = old.create
         new.version = old.version + 1
@@ -360,7 +360,7 @@ cdef bint index_upsert(const kv_store *ops, void *txn, const KeyValue *kv, uint3
     """Updates the index for write_version."""
     memset(old, 0, sizeof(Meta))
     new[0] = Meta(mod_main=kv.mod_revision, create=kv.mod_revision, version=1, lease=kv.lease,
-                  mod_sub=sub, flags=0, depth=1, value_mark=value_mark(kv.value.n))
+                  mod_sub=sub, flags=0, depth=1, size_code=size_code(kv.value.n))
     if kv.key.n == 0 and tombstone:
         return False
     exists(index_get(ops, txn, kv.key, old))

@@ -138,8 +138,8 @@ cdef int check_change(Writer *w, const Publication *p, kv_slice key, const PutRe
     if exists(index_get(w.ops, w.txn, key, &meta)) and meta_live(&meta):
         if 0 < p.revision < <int64_t>meta.mod_main:
             return CODE_CONFLICT
-        if meta.value_mark:
-            old.n = meta.value_mark - 1
+        if meta.size_code:
+            old.n = meta.size_code - 1
         else:
             read_value(w, &meta, &old)
     elif put == NULL and p.revision:

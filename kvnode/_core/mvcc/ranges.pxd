@@ -53,7 +53,7 @@ ctypedef struct RangeState:
     uint64_t work             # spent so far, in the units of range_step
 
 # A saved position in a Range, so that the same part can first be measured and then emitted.
-ctypedef struct RangeMark:
+ctypedef struct RangePosition:
     kv_buf at
     size_t items_at
     int phase
@@ -76,10 +76,10 @@ cdef int range_init(RangeState *st, const RangeReq *req, int64_t current, int64_
 cdef int range_step(RangeState *st, const kv_store *ops, void *txn, int64_t floor,
                     uint64_t work_max, size_t bytes_max, kv_buf *out) noexcept nogil
 cdef void range_free(RangeState *st) noexcept nogil
-# Save and restore the position. The caller frees mark.at. Sorted items are kept, so a mark from
+# Save and restore the position. The caller frees saved.at. Sorted items are kept, so one from
 # before the sort leads to the first item.
-cdef int range_mark(const RangeState *st, RangeMark *mark) noexcept nogil
-cdef int range_back(RangeState *st, const RangeMark *mark) noexcept nogil
+cdef int range_save(const RangeState *st, RangePosition *saved) noexcept nogil
+cdef int range_back(RangeState *st, const RangePosition *saved) noexcept nogil
 # Returns whether the slice ended while counting, collecting or sorting, before any key was emitted.
 cdef bint range_counts(const RangeState *st) noexcept nogil
 

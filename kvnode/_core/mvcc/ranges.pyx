@@ -22,7 +22,7 @@ Invariants:
 4. Once a Range has its keys, it visits only two more blocks of the index. It takes the count of
    those between them from counts.pyx, unless visiting is cheaper. It skips deleted keys likewise.
 
-Callers handle permissions and read barriers, and turn a request's time into its revision. Budgets
+Callers handle permissions and read indexes, and turn a request's time into its revision. Budgets
 count work, so no clock is needed.
 """
 
@@ -568,27 +568,27 @@ cdef int range_step(RangeState *st, const kv_store *ops, void *txn, int64_t floo
     return REC_NOMEM if out.err else REC_OK
 
 
-cdef int range_mark(const RangeState *st, RangeMark *mark) noexcept nogil:
-    kv_buf_clear(&mark.at)
-    kv_put_bytes(&mark.at, st.at.p, st.at.n)
-    mark.items_at = st.items_at
-    mark.phase = st.phase
-    mark.count = st.count
-    mark.emitted = st.emitted
-    return REC_NOMEM if mark.at.err else REC_OK
+cdef int range_save(const RangeState *st, RangePosition *saved) noexcept nogil:
+    kv_buf_clear(&saved.at)
+    kv_put_bytes(&saved.at, st.at.p, st.at.n)
+    saved.items_at = st.items_at
+    saved.phase = st.phase
+    saved.count = st.count
+    saved.emitted = st.emitted
+    return REC_NOMEM if saved.at.err else REC_OK
 
 
-cdef int range_back(RangeState *st, const RangeMark *mark) noexcept nogil:
-    st.emitted = mark.emitted
+cdef int range_back(RangeState *st, const RangePosition *saved) noexcept nogil:
+    st.emitted = saved.emitted
     st.stopped = False
     if st.items != NULL:
         st.phase = PHASE_EMIT             # the items stay sorted, and the count is known
-        st.items_at = mark.items_at
+        st.items_at = saved.items_at
         return REC_OK
     kv_buf_clear(&st.at)
-    kv_put_bytes(&st.at, mark.at.p, mark.at.n)
-    st.phase = mark.phase
-    st.count = mark.count
+    kv_put_bytes(&st.at, saved.at.p, saved.at.n)
+    st.phase = saved.phase
+    st.count = saved.count
     st.more = st.span_sought = False
     st.span.state = SPAN_NONE
     return REC_NOMEM if st.at.err else REC_OK

@@ -185,7 +185,7 @@ cdef int run_branch(TxnRun *t, const TxnReq *r, const RespHeader *h) except -1 n
     cdef bint taken = t.path.p[t.at]
     cdef const Op *ops = r.success if taken else r.failure
     cdef size_t i, n = r.success_n if taken else r.failure_n
-    cdef size_t mark = 0
+    cdef size_t open_at = 0
     t.at += 1
     if t.out != NULL:
         txn_begin(t.out, h, taken)
@@ -193,10 +193,10 @@ cdef int run_branch(TxnRun *t, const TxnReq *r, const RespHeader *h) except -1 n
     kv_put_varint(t.tail, n)
     for i in range(n):
         if t.out != NULL:
-            mark = op_open(t.out, ops[i].kind)
+            open_at = op_open(t.out, ops[i].kind)
         run_op(t, &ops[i])
         if t.out != NULL:
-            op_close(t.out, ops[i].kind, mark)
+            op_close(t.out, ops[i].kind, open_at)
             if too_large(t.out, t.out_at):
                 t.out = NULL
 

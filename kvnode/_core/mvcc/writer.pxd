@@ -5,10 +5,10 @@ from libc.stdint cimport int64_t, uint8_t, uint32_t, uint64_t
 from kvnode._core.bytes.buf cimport kv_buf, kv_load_u32, kv_put_bytes, kv_put_u32, kv_slice
 from kvnode._core.codec.kv_messages cimport DeleteReq, PutReq, RangeReq, RespHeader
 from kvnode._core.mvcc.counts cimport Counter
+from kvnode._core.mvcc.eras cimport EraTable
 from kvnode._core.mvcc.key_index cimport Meta
 from kvnode._core.mvcc.records cimport Stamp
 from kvnode._core.mvcc.stamps cimport Authors
-from kvnode._core.mvcc.timeline cimport Timeline
 from kvnode._core.storage.store cimport kv_store
 
 cdef enum:
@@ -48,7 +48,7 @@ ctypedef struct Writer:
     Signature signature       # set it before each request
     Stamp stamp               # of the current revision
     Authors authors
-    Timeline timeline         # store it before each commit
+    EraTable eras             # store it before each commit
     Counter counter           # flush it before each commit
     kv_buf keys               # scratch: keys to delete
     kv_buf value              # scratch: the value kept by ignore_value, chunked records

@@ -33,6 +33,7 @@ from kvnode._core.bytes.crc cimport kv_crc32c, kv_crc_init
 from kvnode._core.codec.kv_messages cimport (
     KeyValue, add_prev_kv, decode_kv, put_delete_response, put_put_response,
 )
+from kvnode._core.mvcc.eras cimport eras_add, eras_next
 from kvnode._core.mvcc.lease_keys cimport lease_attach, lease_detach
 from kvnode._core.mvcc.counts cimport (
     Position, Tally, counter_add, counter_flush, counter_free, counter_init,
@@ -46,7 +47,6 @@ from kvnode._core.mvcc.records cimport (
     read_record,
 )
 from kvnode._core.mvcc.stamps cimport number_author, number_user
-from kvnode._core.mvcc.timeline cimport timeline_add, timeline_next
 from kvnode._core.shared.codes cimport CODE_KEY_NOT_FOUND, CODE_LEASE_NOT_FOUND, CODE_OK
 from kvnode._core.storage.store cimport TREE_LEASES
 
@@ -149,9 +149,9 @@ cdef int stamp_revision(Writer *w) except -1 nogil:
         if s.author.n:
             must(number_author(&w.authors, w.ops, w.txn, s.author.p[0],
                                kv_slice(s.author.p + 1, s.author.n - 1), &stamp.author))
-    stamp.time_ms = timeline_next(&w.timeline, s.clock_ms)
+    stamp.time_ms = eras_next(&w.eras, s.clock_ms)
     stamp.has_message = s.message.n != 0
-    timeline_add(&w.timeline, w.revision + 1, stamp.time_ms, w.compacted)
+    eras_add(&w.eras, w.revision + 1, stamp.time_ms, w.compacted)
     if stamp.time_ms or stamp.author or stamp.has_message:
         fold_event(&w.hash, EVENT_STAMP, stamp.time_ms, stamp.author, 0, s.message.p, s.message.n)
 

@@ -7,7 +7,7 @@ api/metrics.py computes its value for each scrape.
 Names, types, labels and buckets are those of etcd 3.7.1 (`etcd_*`, `grpc_server_*`, `os_fd_*`,
 `process_*`). kvnode's additions are named `kvnode_*`. These metrics differ in meaning from etcd's:
 
-  etcd_server_request_duration_seconds       starts with the proposal or read barrier, so requests
+  etcd_server_request_duration_seconds       starts with the proposal or read index, so requests
                                              that share one have the same time; read-only
                                              transactions are not a separate type
   etcd_mvcc_txn_total                        includes transactions with a single operation
@@ -132,9 +132,11 @@ PROMOTIONS_REFUSED = Counter(
     labels=[{"Reason": STATUS[code][1]} for code in PROMOTE_REFUSALS])
 HEARTBEAT_FAILURES = Counter(
     "etcd_server_heartbeat_send_failures_total", "Heartbeats sent more than an interval late.")
-SLOW_READ_INDEXES = Counter("etcd_server_slow_read_indexes_total", "Read barriers that timed out.")
+SLOW_READ_INDEXES = Counter("etcd_server_slow_read_indexes_total",
+                            "Read index requests that timed out.")
 READ_INDEXES_FAILED = Counter(
-    "etcd_server_read_indexes_failed_total", "Read barriers that failed for lack of a leader.")
+    "etcd_server_read_indexes_failed_total",
+    "Read index requests that failed for lack of a leader.")
 WAL_FSYNC_TIME = Histogram(
     "etcd_disk_wal_fsync_duration_seconds", "Time to sync the log.", doubling(0.001, 14))
 WAL_WRITE_TIME = Histogram(
@@ -261,7 +263,7 @@ RANGE_TIME = Histogram(
     doubling(0.0001, 20), labels=[{"success": success} for success in _SUCCESS])
 REQUEST_TIME = Histogram(
     "etcd_server_request_duration_seconds",
-    "Time from a request's proposal or read barrier to its response.", doubling(0.001, 14),
+    "Time from a request's proposal or read index request to its response.", doubling(0.001, 14),
     labels=[{"type": op, "success": success} for op in OPERATIONS for success in _SUCCESS])
 HASH_TIME = Histogram(
     "etcd_mvcc_hash_duration_seconds", "Time to compute Hash.", doubling(0.01, 15))

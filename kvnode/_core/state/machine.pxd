@@ -13,12 +13,12 @@ ctypedef struct Outbox:
     kv_buf buf
 
 cdef enum:
-    MARK_LEVELS = 4
-    MARK_ROWS = 32
-    MARK_SHIFT = 5            # a level keeps every 32nd index of the one below
+    SAMPLE_LEVELS = 4
+    SAMPLE_ROWS = 32
+    SAMPLE_SHIFT = 5          # a level keeps every 32nd index of the one below
 
 # The state hash after an entry, for comparison with other members.
-ctypedef struct Mark:
+ctypedef struct HashSample:
     uint64_t index
     uint64_t hash
 
@@ -39,7 +39,7 @@ ctypedef struct Loop:
     size_t outs_cap
     uint64_t repeated         # groups answered from their stored outcome
     uint64_t started_ns       # when the current transaction started
-    Mark marks[MARK_LEVELS][MARK_ROWS]
+    HashSample samples[SAMPLE_LEVELS][SAMPLE_ROWS]
 
 cdef class Machine:
     cdef Store store

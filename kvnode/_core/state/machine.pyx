@@ -22,7 +22,7 @@ The state machine keeps these values in TREE_META. Numbers are little-endian u64
                sorted by alarm, member
     "members"  the member table that the caller passes with an entry (net/members)
     "cluster"  cluster id
-    "timeline" the times of the revisions (mvcc/timeline); missing before the first one
+    "timeline" the times of the revisions (mvcc/eras); missing before the first one
 
 Each group is first looked up in its session's window. If it was executed before, the stored outcome
 answers it. Otherwise its requests run in order and the outcome is stored. A refused group changes
@@ -38,7 +38,7 @@ Invariants:
 5. A client's group always has a session. Groups without one, or of USER_NODE, are internal and
    need no permission.
 
-Members batch entries differently and are rarely at the same index. To compare them, `marks` keeps
+Members batch entries differently and are rarely at the same index. To compare them, `samples` keeps
 the hash at the last 32 indexes, and at the last 32 multiples of 32, 1,024 and 32,768. Two members
 that are less than a million entries apart have an index in common.
 
@@ -67,9 +67,9 @@ from kvnode._core.codec.kv_messages cimport RespHeader
 from kvnode._core.lease.leases cimport LeaseEvent
 from kvnode._core.mvcc.counts cimport counter_flush
 from kvnode._core.state.freeing cimport RECORD_BYTES, free_slice, freeing_pending
+from kvnode._core.mvcc.eras cimport eras_add, eras_load, eras_store
 from kvnode._core.mvcc.ranges cimport AT_LIMIT_BIT, Heads, read_heads, read_numbers
 from kvnode._core.mvcc.records cimport REC_CORRUPT, check_memory, exists, must, raise_for
-from kvnode._core.mvcc.timeline cimport timeline_add, timeline_load, timeline_store
 from kvnode._core.mvcc.txn_executor cimport too_large
 from kvnode._core.mvcc.writer cimport (
     EVENT_COMPACT, EVENT_MALFORMED, EVENT_REPEATED, Writer, fold_event,
@@ -197,7 +197,7 @@ cdef int execute_audited(Loop *m, const Group *g, const Request *q, uint32_t use
 cdef int execute(Loop *m, const Group *g, kv_buf *out) except -1 nogil:
     """Executes the group's requests in order and leaves its outcome in m.outcome."""
     cdef bint internal = g.session == 0 or g.user == USER_NODE
-    cdef size_t at = 0, mark = 0, outcome_at
+    cdef size_t at = 0, open_at = 0, outcome_at
     cdef uint32_t left, user = 0 if g.user == USER_NODE else g.user
     cdef Request q
     cdef kv_rd r
@@ -210,7 +210,7 @@ cdef int execute(Loop *m, const Group *g, kv_buf *out) except -1 nogil:
     env_requests(g, &r, &left)
     while env_next_request(&r, &left, &q) == ENV_ITEM:
         if out != NULL:
-            mark = res_open(out, at, q.kind)
+            open_at = res_open(out, at, q.kind)
         outcome_at = m.outcome.n
         if m.responding and is_audited(q.kind):
             code = execute_audited(m, g, &q, user, internal, out)
@@ -220,12 +220,12 @@ cdef int execute(Loop *m, const Group *g, kv_buf *out) except -1 nogil:
             meter_request(q.kind, code)
             if q.kind == KIND_LEASE_GRANT and code == CODE_OK:
                 LEASE_TTL.observe(granted_ttl(&m.x.leases))
-        if out != NULL and too_large(out, mark):
-            out.n = mark                # respond as to a retry
+        if out != NULL and too_large(out, open_at):
+            out.n = open_at                # respond as to a retry
             put_results(m.x.head, kv_slice(m.outcome.p + outcome_at, m.outcome.n - outcome_at),
                         out, at)
         elif out != NULL:
-            res_close(out, at, mark, <uint8_t>code)
+            res_close(out, at, open_at, <uint8_t>code)
 
 
 cdef int execute_once(Loop *m, const Group *g, kv_buf *out) except -1 nogil:
@@ -308,7 +308,7 @@ cdef int apply_configuration(Loop *m, const uint8_t *p, size_t n) except -1 with
     if n > 1 and p[1] & codes.CHANGE_REPLACES:
         m.x.w.revision += <int64_t>limits.REVISION_BUMP
         m.x.w.compacted = m.x.w.revision
-        timeline_add(&m.x.w.timeline, m.x.w.revision, 0, m.x.w.compacted)
+        eras_add(&m.x.w.eras, m.x.w.revision, 0, m.x.w.compacted)
         m.x.compact_dirty = True
         m.x.budget.stored = 0
         fold_event(&m.x.w.hash, EVENT_COMPACT, m.x.w.revision, 0, 0, NULL, 0)
@@ -344,18 +344,18 @@ cdef bint entries_fit(const Loop *m, const uint8_t *p, size_t n) noexcept nogil:
     return 1
 
 
-cdef inline void mark_hash(Loop *m) noexcept nogil:
+cdef inline void sample_hash(Loop *m) noexcept nogil:
     """Remembers the state hash at the applied index."""
     cdef uint64_t index = m.applied_index, n = index
-    cdef Mark *mark
+    cdef HashSample *sample
     cdef int level
-    for level in range(MARK_LEVELS):
-        mark = &m.marks[level][n % MARK_ROWS]
-        mark.index = index
-        mark.hash = m.x.w.hash
-        if n % (1 << MARK_SHIFT):
+    for level in range(SAMPLE_LEVELS):
+        sample = &m.samples[level][n % SAMPLE_ROWS]
+        sample.index = index
+        sample.hash = m.x.w.hash
+        if n % (1 << SAMPLE_SHIFT):
             return
-        n >>= MARK_SHIFT
+        n >>= SAMPLE_SHIFT
 
 
 # --- TREE_META ------------------------------------------------------------------------------------
@@ -391,7 +391,7 @@ cdef int store_state(Loop *m) except -1 nogil:
     if m.x.alarms_dirty:
         m.x.alarms_dirty = False
         put_meta(m, "alarms", m.x.alarms.p, m.x.alarms.n)
-    must(timeline_store(&m.x.w.timeline, m.x.w.ops, m.x.w.txn))
+    must(eras_store(&m.x.w.eras, m.x.w.ops, m.x.w.txn))
     counter_flush(&m.x.w.counter, m.x.w.txn)
     sessions_flush(&m.x.sessions, m.x.w.ops, m.x.w.txn)
 
@@ -421,7 +421,7 @@ cdef int load_state(Loop *m) except -1:
         kv_put_bytes(&m.x.alarms, alarms.p, alarms.n)
         check_memory(m.x.alarms.err)
         alarms_changed(&m.x)
-    must(timeline_load(&w.timeline, w.ops, w.txn))
+    must(eras_load(&w.eras, w.ops, w.txn))
     sessions_load(&m.x.sessions, w.ops, w.txn)
 
 
@@ -476,7 +476,7 @@ cdef int apply_entries(Loop *m, const uint8_t *p, size_t n) except -1 nogil:
             apply_configuration(m, p + ENTRY_HEAD_BYTES, size)
         m.applied_index = m.x.index
         m.applied_term = m.x.head.raft_term
-        mark_hash(m)
+        sample_hash(m)
         p += ENTRY_HEAD_BYTES + size
     store_state(m)
     must(commit(m))
@@ -614,15 +614,15 @@ cdef class Machine:
         """The LeaseEvents (leases.pxd) of the last call of `apply`."""
         return self.loop.x.leases.p[:self.loop.x.leases.n]
 
-    def hash_marks(self):
+    def state_hashes(self):
         """Returns {index: state hash after that entry} for the remembered indexes."""
         cdef const Loop *m = &self.loop
         cdef int level, row
         out = {m.applied_index: m.x.w.hash} if m.applied_index else {}
-        for level in range(MARK_LEVELS):
-            for row in range(MARK_ROWS):
-                if m.marks[level][row].index:
-                    out[m.marks[level][row].index] = m.marks[level][row].hash
+        for level in range(SAMPLE_LEVELS):
+            for row in range(SAMPLE_ROWS):
+                if m.samples[level][row].index:
+                    out[m.samples[level][row].index] = m.samples[level][row].hash
         return out
 
     cdef snapshot(self, str doing):

@@ -104,7 +104,7 @@ cdef void put_txn(kv_rd *r, const RespHeader *h, int64_t *seen, int64_t last,
                   kv_buf *out) noexcept nogil:
     """Appends a TxnResponse. Operations report *seen, which becomes `last` at the first write."""
     cdef RespHeader inner
-    cdef size_t mark
+    cdef size_t open_at
     cdef int op
     txn_begin(out, h, kv_get_varint(r) != 0)
     cdef uint64_t _i, kind, deleted, n = kv_get_varint(r)
@@ -112,7 +112,7 @@ cdef void put_txn(kv_rd *r, const RespHeader *h, int64_t *seen, int64_t last,
         kind = kv_get_varint(r)
         op = OP_PUT if kind == KIND_PUT else OP_TXN if kind == KIND_TXN else OP_DELETE_RANGE
         inner = RespHeader(0, 0, 0, 0)
-        mark = op_open(out, op)
+        open_at = op_open(out, op)
         if op == OP_TXN:
             put_txn(r, &inner, seen, last, out)
         else:
@@ -121,7 +121,7 @@ cdef void put_txn(kv_rd *r, const RespHeader *h, int64_t *seen, int64_t last,
                 seen[0] = last
             inner.revision = seen[0]
             put_delete_response(out, &inner, deleted, NULL, 0)      # for a put: only the header
-        op_close(out, op, mark)
+        op_close(out, op, open_at)
 
 
 cdef void put_batch(kv_rd *r, const RespHeader *h, kv_buf *out) noexcept nogil:
@@ -156,17 +156,17 @@ cdef void put_response(kv_rd *r, uint64_t kind, const RespHeader *h, kv_buf *out
 
 cdef void put_results(RespHeader h, kv_slice outcome, kv_buf *out, size_t group_at) noexcept nogil:
     cdef uint64_t code, kind
-    cdef size_t mark
+    cdef size_t open_at
     cdef kv_rd r
     kv_rd_init(&r, outcome.p, outcome.n)
     while kv_rd_left(&r):
         code = kv_get_varint(&r)
         kind = kv_get_varint(&r)
         h.revision = <int64_t>kv_get_varint(&r)
-        mark = res_open(out, group_at, <uint8_t>(kind >> 1))
+        open_at = res_open(out, group_at, <uint8_t>(kind >> 1))
         if code == CODE_OK and kind & 1:
             code = CODE_APPLIED
             txn_begin(out, &h, kind >> 1 == KIND_TXN and kv_get_varint(&r) != 0)
         elif code == CODE_OK:
             put_response(&r, kind >> 1, &h, out)
-        res_close(out, group_at, mark, <uint8_t>code)
+        res_close(out, group_at, open_at, <uint8_t>code)

@@ -185,7 +185,7 @@ cdef void link(Table *t, Node *node, Node **before) noexcept nogil:
 
 
 cdef void table_sort(Table *t) noexcept nogil:
-    # A search mostly waits for memory. These take turns, so that their waits overlap.
+    # A search mostly waits for memory. These are interleaved, so that their waits overlap.
     cdef Search searches[UNSORTED_MAX]
     cdef bint searching = True
     cdef int i

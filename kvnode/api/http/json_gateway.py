@@ -50,7 +50,7 @@ THREAD_BYTES = 64 * limits.KIB
 """Larger bodies are parsed in a thread."""
 
 SLICE_SECONDS = 0.001
-"""A stream is parsed for this long before other clients get their turn."""
+"""A stream is parsed for this long before other clients are served."""
 
 SMALL_LIMIT = 10
 """A Range that is limited to this many keys is not streamed."""
@@ -171,7 +171,7 @@ def holding(holder: Holder, size: int) -> Iterator[None]:
         holder.add(-size)
 
 
-async def wait_for_turn(holder: Holder) -> None:
+async def wait_for_memory(holder: Holder) -> None:
     """Wait until the client may go on with a large request."""
     resumed = asyncio.Event()
     if holder.must_wait(resumed.set):
@@ -265,7 +265,7 @@ class JsonGateway:
                     if size > self.bytes_max:
                         raise body_too_large(self.bytes_max)
                     if size > limits.HTTP_AHEAD_BYTES_MAX:
-                        await wait_for_turn(holder)
+                        await wait_for_memory(holder)
         except TimeoutError:
             raise BodyError(408, "the body did not arrive in time") from None
         else:

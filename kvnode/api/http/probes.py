@@ -9,7 +9,7 @@ results. `?verbose` always lists the results, and `?exclude=CHECK` skips a check
 `/readyz/CHECK` run a single check.
 
 Invariants:
-  1. Linearizable checks use the same barrier as a client's Range, so they fail when the member
+  1. Linearizable checks use the same read index as a client's Range, so they fail when the member
      can't serve such a read. They work on a learner, too.
   2. A check fails after etcd's request timeout, which is 5 s plus two election timeouts.
   3. Every check that reads also fails once a process has made no progress for HUNG_SECONDS.

@@ -1,4 +1,4 @@
-"""What each mark in the table of codes asks of a client."""
+"""What *again* and *maybe* in the table of codes ask of a client."""
 
 from __future__ import annotations
 

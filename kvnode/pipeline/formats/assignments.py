@@ -14,10 +14,10 @@ import javaproperties
 from dotenv.parser import parse_stream
 
 from kvnode.base.errors import CallerError
-from kvnode.follow.variables import as_variables
 from kvnode.pipeline.collector import Collector, Record
 from kvnode.pipeline.errors import PipelineError
 from kvnode.pipeline.keys import printable
+from kvnode.sidecar.variables import as_variables
 
 _NOT_PROPERTIES = re.compile(rb"\0|^<{7} ", re.MULTILINE)
 """The parser accepts any bytes, and would make keys of these."""

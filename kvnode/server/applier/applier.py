@@ -139,9 +139,9 @@ class Applier:
             self.copier.start(request.file, request.send_rate)
         elif kind == Frame.INSTALL:
             self.install(payload)
-        elif kind == Frame.MARKS:
-            marks = frames.Marks(machine.quarantined, machine.hash_marks())
-            self.consensus.send(Frame.MARKS, marks.encode())
+        elif kind == Frame.STATE_HASHES:
+            hashes = frames.StateHashes(machine.quarantined, machine.state_hashes())
+            self.consensus.send(Frame.STATE_HASHES, hashes.encode())
         elif kind == Frame.QUARANTINE:
             quarantine.enter(self.outside, payload.decode(errors="replace"), self.state.members)
         elif kind == Frame.FETCHED:
@@ -388,8 +388,8 @@ def main(start: Start) -> None:
     set_up_child("applier", start)
     loop, outside = Loop(), Outside(start)
     space = DiskSpace(start.layout.state)
-    if mark := quarantine.check(outside):
-        serve(start, loop, quarantine.Quarantined(loop, outside, mark))
+    if quarantine_file := quarantine.check(outside):
+        serve(start, loop, quarantine.Quarantined(loop, outside, quarantine_file))
         return
     applier = None
     try:

@@ -45,7 +45,7 @@ class Outside:
             SnapshotCopy, layout.copier_socket, start.cluster, config.snapshot_copy_rate_bytes)
 
         self.current_generation = partial(current_generation, root)
-        self.read_mark = partial(quarantine.read_mark, root)
-        self.write_mark = partial(quarantine.write_mark, root)
+        self.read_quarantine = partial(quarantine.read_quarantine, root)
+        self.write_quarantine = partial(quarantine.write_quarantine, root)
         self.prepare_repair = partial(quarantine.prepare_repair, root, registry=layout.memtables)
         self.repair = partial(quarantine.repair, root)

@@ -1,6 +1,6 @@
 """The applier of a member in quarantine. It only waits for another member's snapshot.
 
-Role: runs instead of `Applier` while the quarantine mark exists (storage/quarantine). It opens no
+Role: runs instead of `Applier` while the quarantine file exists (storage/quarantine). It opens no
 database and applies nothing. Its HELLO reports the quarantine, so consensus requests a snapshot
 from the leader (server/consensus/integrity) and sends INSTALL once it has arrived. The snapshot
 replaces the corrupt database, this process exits, and the supervisor starts a normal applier.
@@ -10,7 +10,7 @@ Invariants:
   1. The corrupt database is never opened, because reading it could crash the process.
   2. The snapshot is not older than what this member has served, so the revision never decreases.
   3. The shared counter QUARANTINE stays set until another database is current, even if a process
-     dies before the mark is durable.
+     dies before the quarantine file is durable.
 """
 
 from __future__ import annotations
@@ -42,7 +42,7 @@ from kvnode.server.applier.consensus_link import ConsensusLink
 from kvnode.server.applier.outside import Outside
 from kvnode.server.loop import Loop
 from kvnode.server.process import EXIT_AGAIN
-from kvnode.storage.quarantine import Mark
+from kvnode.storage.quarantine import QuarantineFile
 
 log = logging.getLogger("applier")
 
@@ -52,54 +52,54 @@ _CONSEQUENCE = "it serves no requests until another member's snapshot has replac
 
 
 def enter(outside: Outside, why: str, members: bytes = b"") -> NoReturn:
-    """Writes the quarantine mark and exits, so that the next applier starts in quarantine.
+    """Writes the quarantine file and exits, so that the next applier starts in quarantine.
 
-    Blocking: until the mark is durable or a signal arrives. Without the mark, the next applier
-    would serve the corrupt database.
+    Blocking: until the quarantine file is durable or a signal arrives. Without the quarantine file,
+    the next applier would serve the corrupt database.
     """
     outside.counters.set(QUARANTINE, 1)
     applied = outside.counters.get(APPLIED)
     for attempt in itertools.count():
         try:
-            outside.write_mark(applied, why, members)
+            outside.write_quarantine(applied, why, members)
             break
         except (DiskError, OSError) as error:
             if attempt == 0:
                 signal.signal(signal.SIGTERM, signal.SIG_DFL)   # the loop no longer handles it
-                log.error(f"the quarantine mark can't be written, retrying: {error}")
+                log.error(f"the quarantine file can't be written, retrying: {error}")
             time.sleep(RETRY_SECONDS)
     fields = {"why": why, "applied": applied}
     log.error(f"this member's data is damaged: {_CONSEQUENCE}", extra={"fields": fields})
     sys.exit(EXIT_AGAIN)
 
 
-def check(outside: Outside) -> Mark | None:
-    """Returns the mark if this applier must start in quarantine.
+def check(outside: Outside) -> QuarantineFile | None:
+    """Returns the quarantine file if this applier must start in quarantine.
 
     After a repair, clears the shared counters so that the gateways open the new database.
     """
-    mark, counters = outside.read_mark(), outside.counters
-    if mark is None and counters.get(QUARANTINE):
+    quarantine_file, counters = outside.read_quarantine(), outside.counters
+    if quarantine_file is None and counters.get(QUARANTINE):
         if counters.get(GENERATION) == outside.current_generation():
-            enter(outside, "a process found damage but could not write the quarantine mark")
+            enter(outside, "a process found damage but could not write the quarantine file")
         counters.set(DAMAGE, 0)
         counters.set(QUARANTINE, 0)
-    return mark
+    return quarantine_file
 
 
 class Quarantined:
     """An applier that applies nothing."""
 
-    def __init__(self, loop: Loop, outside: Outside, mark: Mark) -> None:
-        fields = {"why": mark.why, "applied": mark.applied}
+    def __init__(self, loop: Loop, outside: Outside, quarantine_file: QuarantineFile) -> None:
+        fields = {"why": quarantine_file.why, "applied": quarantine_file.applied}
         log.error(f"this member is in quarantine: {_CONSEQUENCE}", extra={"fields": fields})
         self.outside = outside
-        self.mark = mark
+        self.quarantine_file = quarantine_file
         self.stop = loop.stop
-        self.writer_lock = outside.prepare_repair(mark)
+        self.writer_lock = outside.prepare_repair(quarantine_file)
         counters = outside.counters
         counters.set(QUARANTINE, 1)
-        counters.set(APPLIED, max(counters.get(APPLIED), mark.applied))
+        counters.set(APPLIED, max(counters.get(APPLIED), quarantine_file.applied))
         self.server = outside.listen()
         loop.add_source(self.server, self.on_gateways)
         self.consensus = ConsensusLink(loop, outside.connect, self.on_connect, self.on_consensus)
@@ -107,10 +107,11 @@ class Quarantined:
 
     def on_connect(self) -> None:
         """Reports the quarantine and the last known member table to consensus."""
-        hello = Hello(Role.APPLIER, os.getpid(), random_u64(), self.mark.applied, 0, QUARANTINED)
+        hello = Hello(Role.APPLIER, os.getpid(), random_u64(), self.quarantine_file.applied, 0,
+                      QUARANTINED)
         self.consensus.send(Frame.HELLO, hello.encode())
-        if self.mark.members:
-            members = Members(self.mark.applied, self.mark.members)
+        if self.quarantine_file.members:
+            members = Members(self.quarantine_file.applied, self.quarantine_file.members)
             self.consensus.send(Frame.MEMBERS, members.encode())
 
     def on_consensus(self, kind: int, payload: bytes) -> None:
@@ -118,9 +119,9 @@ class Quarantined:
         if kind != Frame.INSTALL:
             return
         index, term = astuple(Install.decode(payload))
-        assert index >= self.mark.applied, "the snapshot is older than the served state"
+        assert index >= self.quarantine_file.applied, "the snapshot is older than the served state"
         try:
-            fields = {"index": index, "term": term, "instead-of": self.mark.applied}
+            fields = {"index": index, "term": term, "instead-of": self.quarantine_file.applied}
             fields["generation"] = self.outside.repair(index, term)
             log.info("replaced the damaged database with a snapshot", extra={"fields": fields})
         except CorruptionError as error:

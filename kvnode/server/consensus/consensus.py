@@ -29,13 +29,13 @@ from kvnode.base.ids import Index
 from kvnode.base.limits import GROUP_COMMIT_BYTES, MIB
 from kvnode.net.frames import (
     Applied,
-    BarrierOk,
     Fetch,
     Frame,
     Hello,
     Leader,
-    ReadBarrier,
-    Refusal,
+    ProposalRefusal,
+    ReadIndex,
+    ReadIndexOk,
     Role,
 )
 from kvnode.net.link import GONE, Endpoint, Message, Peer
@@ -137,8 +137,8 @@ class Consensus:
             self.on_applied(Applied.decode(message.payload))
         elif kind == Frame.FETCH:
             self.on_fetch(peer, Fetch.decode(message.payload))
-        elif kind == Frame.READ_BARRIER:
-            self.node.read_index((peer, ReadBarrier.decode(message.payload).number))
+        elif kind == Frame.READ_INDEX:
+            self.node.read_index((peer, ReadIndex.decode(message.payload).number))
         elif kind == Frame.MEMBERS:
             self.membership.on_table(message.payload)
             self.entries.format = self.membership.table.format_in_force
@@ -149,8 +149,8 @@ class Consensus:
         elif kind == Frame.INSTALLED:
             self.snapshots.on_installed(message.payload)
             self.leases.on_link()     # lease reports restart with the new database
-        elif kind == Frame.MARKS:
-            self.integrity.on_marks(message.payload)
+        elif kind == Frame.STATE_HASHES:
+            self.integrity.on_state_hashes(message.payload)
         elif kind == Frame.DAMAGED:
             self.integrity.damaged(message.payload.decode(errors="replace"))
         elif kind in LEASE_FRAMES:
@@ -320,7 +320,8 @@ class Consensus:
                 self.space.forget()
                 self.leases.refused(batch)
             elif peer is not REMOTE:     # the gateway of another member retries by itself
-                self.server.send(peer, Frame.REFUSED, Refusal(Code.NO_SPACE, batch).encode())
+                self.server.send(peer, Frame.REFUSED,
+                                 ProposalRefusal(Code.NO_SPACE, batch).encode())
 
     def on_role(self, state: SoftState) -> None:
         """Handle a change of this member's role or of the leader."""
@@ -331,13 +332,13 @@ class Consensus:
             self.on_leader(state.leader)
 
     def answer_reads(self, states: list[ReadState]) -> None:
-        """Deliver read indexes. A context is a lease round's number, or (gateway, barrier)."""
+        """Deliver read indexes. A context is a lease round's number, or (gateway, number)."""
         for context, index in states:
             if isinstance(context, int):
                 self.leases.on_round(context, index)
             else:
                 peer, number = cast("tuple[Peer, int]", context)
-                self.server.send(peer, Frame.BARRIER_OK, BarrierOk(number, index).encode())
+                self.server.send(peer, Frame.READ_INDEX_OK, ReadIndexOk(number, index).encode())
 
     # --- shutdown -------------------------------------------------------------------------------
 

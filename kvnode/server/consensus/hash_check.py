@@ -1,7 +1,7 @@
 """Compares the members' state hashes to find those that differ from the majority.
 
 The state hash is rolling, so two members that differ at one index differ at all later ones. Each
-member reports *marks*, which map indexes to state hashes. `integrity` collects them on the leader.
+member reports its state hashes by index. `integrity` collects them on the leader.
 
 Rules:
   1. A hash is right if a majority of the voters has it at that index.
@@ -24,10 +24,10 @@ class HashCheck(NamedTuple):
     compared: int             # the number of indexes that several members reported
 
 
-def compare(marks: Mapping[int, Mapping[int, int]], voters: Collection[int]) -> HashCheck:
-    """Compare the marks of all members, newest index first."""
+def compare(reports: Mapping[int, Mapping[int, int]], voters: Collection[int]) -> HashCheck:
+    """Compare the state hashes of all members, newest index first."""
     by_index: dict[int, dict[int, int]] = {}
-    for member, rows in marks.items():
+    for member, rows in reports.items():
         for index, digest in rows.items():
             by_index.setdefault(index, {})[member] = digest
     shared = sorted((index for index in by_index if len(by_index[index]) > 1), reverse=True)

@@ -1,11 +1,11 @@
 """Detects members whose state differs from the cluster's, then quarantines and repairs them.
 
-About once a second, each member gets its marks (state hashes by index) from its applier and reports
+About once a second, each member gets its state hashes, by index, from its applier and reports
 them to the leader, which compares them (`hash_check`). A member is quarantined if it differs from
 the majority or if its applier finds damaged data. A stand-in then replaces its applier
 (server/applier/quarantine), and its Raft node is withheld. The leader raises CORRUPT for it through
-the log, sends it a snapshot, and clears the alarm when it reports marks again. None of this is on
-the path of a request, and a single member collects no marks.
+the log, sends it a snapshot, and clears the alarm when it reports hashes again. None of this is on
+the path of a request, and a single member collects no hashes.
 
     DAMAGED from the applier, or VERDICT from the leader -> `damaged` -> (leadership transfer) ->
     QUARANTINE to the applier -> HELLO from the stand-in -> REPORT -> alarm and snapshot ->
@@ -18,7 +18,8 @@ it. No member is quarantined, because any of them may hold the best copy.
 Invariants:
   1. A quarantined member does not lead, vote, acknowledge (`Node.withhold`) or apply entries.
   2. A leader is quarantined only after it has transferred leadership to an intact member.
-  3. A verdict counts only if it matches the member's current marks, not those from before a repair.
+  3. A verdict counts only if it matches the member's current hashes, not those from before a
+     repair.
   4. Each alarm change is proposed once per term, and repeated only if it had no effect.
 """
 
@@ -29,7 +30,7 @@ from kvnode._core.shared import metrics
 from kvnode._core.shared.counters import OTHERS, SharedCounters
 from kvnode.base.codes import Kind
 from kvnode.base.ids import MemberID
-from kvnode.net.frames import QUARANTINED, Frame, Hello, Marks
+from kvnode.net.frames import QUARANTINED, Frame, Hello, StateHashes
 from kvnode.net.peer_frames import PeerFrame, Report, Verdict
 from kvnode.raft.node import Node
 from kvnode.raft.types import Role
@@ -70,7 +71,7 @@ class Integrity:
         self.snapshots = snapshots
         self.counters = counters
         self.why = ""                       # the reason for a pending or current quarantine
-        self.marks: dict[int, int] = {}
+        self.hashes: dict[int, int] = {}
         self.alarms: set[int] = set()       # members with an active CORRUPT alarm, as applied here
         self.reports: dict[int, tuple[float, Report]] = {}        # with their arrival times
         self.since: dict[int, float] = {}   # when the leader learned of each quarantine
@@ -92,7 +93,7 @@ class Integrity:
         """Withhold or release the Raft node, depending on whether the new applier is a stand-in."""
         applier = self.applier
         was, applier.quarantined = applier.quarantined, bool(hello.flags & QUARANTINED)
-        self.marks = {}
+        self.hashes = {}
         self.next_at = 0.0
         if applier.quarantined:
             applier.floor = hello.applied_index
@@ -107,9 +108,9 @@ class Integrity:
         if applier.quarantined or not self.why:
             self.node.withhold(applier.quarantined)
 
-    def on_marks(self, payload: bytes) -> None:
-        """Handle the applier's MARKS frame."""
-        alarms, self.marks = Marks.decode(payload)
+    def on_state_hashes(self, payload: bytes) -> None:
+        """Handle the applier's STATE_HASHES frame."""
+        alarms, self.hashes = StateHashes.decode(payload)
         self.alarms = set(alarms)
         self.report()
 
@@ -139,11 +140,11 @@ class Integrity:
     def on_verdict(self, sender: int, verdict: Verdict) -> None:
         """Handle the leader's finding that this member differs from the majority."""
         index, right, own = astuple(verdict)
-        if self.marks.get(index) == own != right:
+        if self.hashes.get(index) == own != right:
             self.damaged(f"state hash {own:016x} at index {index}, a majority has {right:016x}")
 
     def on_tick(self) -> None:
-        """Request the applier's marks once a second."""
+        """Request the applier's hashes once a second."""
         if self.now < self.next_at:
             return
         self.next_at = self.now + REPORT_SECONDS
@@ -153,7 +154,7 @@ class Integrity:
             return
         if self.why and not self.applier.quarantined:
             self.enter_quarantine()
-        if self.applier.quarantined or not self.applier.send(Frame.MARKS, b""):
+        if self.applier.quarantined or not self.applier.send(Frame.STATE_HASHES, b""):
             self.report()
 
     def report(self) -> None:
@@ -163,7 +164,7 @@ class Integrity:
         if self.node.role == Role.LEADER:
             self.compare_reports()
         elif self.node.leader:
-            report = Report(self.applier.quarantined, self.applier.floor, self.marks)
+            report = Report(self.applier.quarantined, self.applier.floor, self.hashes)
             self.members.send(self.node.leader, PeerFrame.REPORT, report.encode(), urgent=True)
 
     # --- the leader -----------------------------------------------------------------------------
@@ -183,9 +184,9 @@ class Integrity:
         now, members = self.now, self.node.configuration.members()
         self.set_reports({m: (at, report) for m, (at, report) in self.reports.items()
                           if m in members and now - at < FRESH_SECONDS})
-        marks = {m: report.marks for m, (_, report) in self.reports.items()
-                 if not report.quarantined}
-        found = compare(marks | {self.member: self.marks}, self.node.configuration.voters)
+        hashes = {m: report.hashes for m, (_, report) in self.reports.items()
+                  if not report.quarantined}
+        found = compare(hashes | {self.member: self.hashes}, self.node.configuration.voters)
         metrics.HASH_COMPARISONS.add(found.compared)
         for member, verdict in found.wrong.items():
             index, right, wrong = astuple(verdict)

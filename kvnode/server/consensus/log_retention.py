@@ -19,11 +19,11 @@ from kvnode.storage.log.log import Log
 TAIL_BYTES = 64 * MIB           # kept in a cluster
 TIGHT_PART = 4                  # of the tail on a nearly full disk, so that two segments suffice
 LAGGING_BYTES = 512 * MIB       # the most that a leader keeps for lagging followers
-MARK_BYTES = 4 * MIB
+STEP_BYTES = 4 * MIB
 
 
 class LogRetention:
-    """Maps bytes to indexes approximately, with one mark every `mark_bytes`."""
+    """Maps bytes to indexes approximately, with one position every `step_bytes`."""
 
     def __init__(
         self, node: Node, wal: Log, members: MemberLinks, snapshots: SnapshotTransfers,
@@ -37,20 +37,20 @@ class LogRetention:
         self.tail_bytes = TAIL_BYTES
         self.lagging_bytes = LAGGING_BYTES
         self.kept_bytes = self.lagging_bytes
-        self.mark_bytes = min(MARK_BYTES, self.tail_bytes // 8)
-        self.marks: deque[tuple[int, int]] = deque()   # (bytes appended before, index)
+        self.step_bytes = min(STEP_BYTES, self.tail_bytes // 8)
+        self.positions: deque[tuple[int, int]] = deque()   # (bytes appended before, index)
         self.appended_bytes = 0
-        for first, size in wal.sizes(self.mark_bytes):
+        for first, size in wal.sizes(self.step_bytes):
             self.on_appended(first, size)
 
     def on_appended(self, first: int, size: int) -> None:
         """Count `size` bytes of entries from index `first` on. A node without peers skips it."""
-        if not self.marks or self.appended_bytes - self.marks[-1][0] > self.mark_bytes:
-            self.marks.append((self.appended_bytes, first))
+        if not self.positions or self.appended_bytes - self.positions[-1][0] > self.step_bytes:
+            self.positions.append((self.appended_bytes, first))
         self.appended_bytes += size
-        oldest = self.appended_bytes - self.kept_bytes - 2 * self.mark_bytes
-        while len(self.marks) > 1 and self.marks[0][0] < oldest:
-            self.marks.popleft()
+        oldest = self.appended_bytes - self.kept_bytes - 2 * self.step_bytes
+        while len(self.positions) > 1 and self.positions[0][0] < oldest:
+            self.positions.popleft()
 
     def cut(self, flushed: int) -> None:
         """Remove the part of the log below `flushed` that no member needs."""
@@ -66,15 +66,15 @@ class LogRetention:
         keep = min(flushed, self._index_before(tail_bytes))
         needs: dict[int, int] = {m: progress.keep_from() for m, progress in node.progress.items()}
         needed = min([*needs.values(), self.snapshots.keep_from(keep)])
-        near = self._index_before(self.mark_bytes)
+        near = self._index_before(self.step_bytes)
         fed = self.snapshots.log_bytes(needs, near) if self.disk.has_ample_space else 0
         self.kept_bytes = max(self.lagging_bytes, fed)
         return min(keep, max(needed, self._index_before(self.kept_bytes)))
 
     def _index_before(self, size: int) -> int:
         """Return an index that is followed by at most about `size` bytes."""
-        for before, index in self.marks:
+        for before, index in self.positions:
             if self.appended_bytes - before <= size:
-                # At the very first mark, also keep the entries from before there were peers.
+                # At the very first position, also keep the entries from before there were peers.
                 return index if before else self.wal.first_index
         return self.wal.first_index

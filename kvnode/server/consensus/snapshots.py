@@ -232,7 +232,7 @@ class SnapshotTransfers:
             self.pump(member)
 
     def pump(self, member: int) -> None:
-        """Send at most one chunk, so that entries and heartbeats get a turn before the next."""
+        """Send at most one chunk, so that entries and heartbeats can pass before the next."""
         self.scheduled.discard(member)
         if member not in self.transfers:
             return

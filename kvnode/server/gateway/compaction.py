@@ -11,13 +11,13 @@ import logging
 
 from kvnode.base.codes import Code, Kind
 from kvnode.proto import rpc_pb2 as rpcpb
-from kvnode.server.gateway.member import Member
+from kvnode.server.gateway.member import LocalMember
 from kvnode.state.compactor import compactor
 
 log = logging.getLogger("gateway")
 
 
-async def compact_periodically(mode: str, kept: float, member: Member) -> None:
+async def compact_periodically(mode: str, kept: float, member: LocalMember) -> None:
     """Run until cancelled. `mode` and `kept` come from the --auto-compaction flags."""
     now = asyncio.get_running_loop().time
     codes: asyncio.Queue[int] = asyncio.Queue()

@@ -5,8 +5,8 @@ the requests, `_core/gateway/proposer` batches writes and matches their results,
 `_core/gateway/read_queue` serves reads. This module connects the parts and runs the turns.
 
 `pump` sends a turn's writes to consensus as one proposal (`open_proposals`), and the applier sends
-back the results. For reads, `pump` starts a barrier and serves them once this member has applied
-its index (`reading`).
+back the results. For reads, `pump` requests a read index and serves them once this member has
+applied its index (`reading`).
 
 Invariants:
   1. An incarnation's session is registered before the first write of a client is accepted.
@@ -42,16 +42,16 @@ from kvnode.net.frames import Frame, Head, Hello, Leader, MemberChanged, Role
 from kvnode.net.link import Message
 from kvnode.proto import kvnodepb_pb2 as kvnodepb
 from kvnode.server.gateway import memory
+from kvnode.server.gateway.availability import Availability
 from kvnode.server.gateway.cluster import Cluster
 from kvnode.server.gateway.compaction import compact_periodically
 from kvnode.server.gateway.database_view import DatabaseView
-from kvnode.server.gateway.gate import Gate
 from kvnode.server.gateway.hashing import Hashes
 from kvnode.server.gateway.http_site import HttpSite
 from kvnode.server.gateway.keepalives import LEASE_RESPONSES, KeepAlives
 from kvnode.server.gateway.links import ReconnectingLink
 from kvnode.server.gateway.listener import ClientListener
-from kvnode.server.gateway.member import Member
+from kvnode.server.gateway.member import LocalMember
 from kvnode.server.gateway.native_admin import NativeAdmin
 from kvnode.server.gateway.native_keys import NativeKeys
 from kvnode.server.gateway.native_port import NativePort
@@ -118,11 +118,11 @@ class Gateway:
         self.users = users = Users(
             admission, view, counters, cluster, requests, turns, config, start.number
         )
-        self.member = member = Member(
-            start, counters, cluster, self.gate, view, turns, requests, consensus, applier,
+        self.member = member = LocalMember(
+            start, counters, cluster, self.availability, view, turns, requests, consensus, applier,
             self.hashes, users,
         )
-        http2.on_parked = lambda number, generation: member.barrier(
+        http2.on_parked = lambda number, generation: member.wait_read_index(
             lambda code: http2.unpark(number, generation, code))
 
         self.services = Services(config, http2, grpc, proposer, turns, cluster, member)
@@ -181,7 +181,7 @@ class Gateway:
         """Create the parts that decide when a request is admitted, resent and served."""
         cluster, turns = self.cluster, self.turns
         self.writers.add(grpc)
-        self.gate = Gate(self.counters, cluster, self.proposer, self.http2)
+        self.availability = Availability(self.counters, cluster, self.proposer, self.http2)
         self.proposals = OpenProposals(
             self.proposer, grpc, self.consensus, cluster, turns, self.start.layout.member
         )
@@ -223,8 +223,8 @@ class Gateway:
             if code != Code.OK:
                 raise RuntimeError(f"the gateway's session was refused: {Code(code).name}")
             self.proposer.set_session(session)
-            self.gate.session_ready = True
-            self.gate.update()
+            self.availability.session_ready = True
+            self.availability.update()
             self.serve()
             fields = {"listen-zmq-urls": list(self.start.listeners)}
             log.info("gateway is ready", extra={"fields": fields})
@@ -241,7 +241,7 @@ class Gateway:
 
     def maybe_ready(self) -> None:
         """Report readiness once the session is open and this member has its final role."""
-        if self.gate.session_ready and not self.cluster.is_joining and not self.is_ready:
+        if self.availability.session_ready and not self.cluster.is_joining and not self.is_ready:
             self.is_ready = True
             self.start.ready(users=self.users.state()[0])
 
@@ -316,7 +316,7 @@ class Gateway:
         if self.quarantined == bool(self.counters.get(QUARANTINE)):
             return
         self.quarantined = not self.quarantined
-        self.gate.update()
+        self.availability.update()
         if self.quarantined:
             self.proposals.give_up(Code.UNAVAILABLE)
             self.view.close()
@@ -335,7 +335,7 @@ class Gateway:
     # --- consensus ------------------------------------------------------------------------------
 
     def on_consensus_up(self) -> None:
-        """Resend what the previous consensus may have lost. The next turn resends the barrier."""
+        """Resend what the previous consensus may have lost. The next turn resends READ_INDEX."""
         self.proposals.send_again()
         self.keep_alives.send_again()
         if not self.session_requested:
@@ -349,8 +349,8 @@ class Gateway:
 
     def on_consensus(self, message: Message) -> None:
         kind, payload = message.kind, message.payload
-        if kind == Frame.BARRIER_OK:
-            self.reading.on_barrier(payload)
+        if kind == Frame.READ_INDEX_OK:
+            self.reading.on_read_index(payload)
         elif kind == Frame.REFUSED:
             self.proposals.on_refused(payload)
         elif kind == Frame.LEADER:
@@ -358,7 +358,7 @@ class Gateway:
         elif kind == Frame.MEMBERS:
             self.cluster.on_members(payload)
             self.proposer.write_format(self.cluster.format)
-            self.gate.update()
+            self.availability.update()
             self.maybe_ready()
         elif kind == Frame.MEMBER_CHANGED:
             self.member.on_changed(MemberChanged.decode(payload))
@@ -436,12 +436,12 @@ class Gateway:
 
     def tick(self) -> None:
         """Handle timeouts. Called once a second."""
-        self.proposals.tick(self.gate.session_ready)
+        self.proposals.tick(self.availability.session_ready)
         self.reading.tick()
         self.keep_alives.tick()
         self.slow_log.flush()
         if self.counters.get(QUARANTINE) and not self.quarantined:
-            self.turns.soon()     # an applier that can't write its quarantine mark sends no frame
+            self.turns.soon()     # an applier that can't write its quarantine file sends no frame
 
     def on_exception(self, loop: asyncio.AbstractEventLoop, context: dict[str, Any]) -> None:
         """Close the connection whose callback has failed. After any other error, shared state may

@@ -28,7 +28,7 @@ from kvnode.api.metrics import Readings, count_probe, render
 from kvnode.base.errors import ConfigError
 from kvnode.base.processes import read_use
 from kvnode.server.gateway.listener import ClientListener
-from kvnode.server.gateway.member import Member
+from kvnode.server.gateway.member import LocalMember
 from kvnode.server.gateway.turns import Turns
 from kvnode.server.process import Start
 
@@ -37,7 +37,7 @@ PUBLISH_SECONDS = 5.0
 
 class HttpSite:
     def __init__(
-        self, start: Start, turns: Turns, member: Member, proposer: Proposer, hub: WatchHub,
+        self, start: Start, turns: Turns, member: LocalMember, proposer: Proposer, hub: WatchHub,
         listener: ClientListener,
     ) -> None:
         self.start = start

@@ -100,7 +100,7 @@ def parse_options(text: str) -> dict[str, str]:
     return options
 
 
-class Keys:
+class JwtKeys:
     """The signing key and the verification key. `sign` is None if tokens are only verified."""
 
     def __init__(self, options: dict[str, str]) -> None:
@@ -148,7 +148,7 @@ class SignedTokens:
         self.options = options
         self.ttl = parse_duration(options.get("ttl") or "5m") or TTL_DEFAULT
         self.seen = self.file_states()
-        self.keys = Keys(options)
+        self.keys = JwtKeys(options)
 
     def file_states(self) -> list[tuple[int, ...]]:
         return [file_state(self.options.get(name, "")) for name in ("priv-key", "pub-key")]
@@ -189,7 +189,7 @@ class SignedTokens:
         if seen != self.seen:
             self.seen = seen
             try:
-                self.keys = Keys(self.options)
+                self.keys = JwtKeys(self.options)
             except ConfigError as error:
                 log.error("the new token key can't be used, so the old key stays: %s", error)
                 return

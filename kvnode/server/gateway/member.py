@@ -29,9 +29,9 @@ from kvnode.base.limits import STALLED_SECONDS
 from kvnode.net import members as table
 from kvnode.net.frames import ChangeMember, Defrag, Defragged, Frame, MemberChanged
 from kvnode.proto import rpc_pb2 as rpcpb
+from kvnode.server.gateway.availability import Availability
 from kvnode.server.gateway.cluster import Cluster
 from kvnode.server.gateway.database_view import DatabaseView
-from kvnode.server.gateway.gate import Gate
 from kvnode.server.gateway.hashing import Hashes
 from kvnode.server.gateway.links import ReconnectingLink
 from kvnode.server.gateway.own_requests import Callbacks, OwnRequests
@@ -41,18 +41,18 @@ from kvnode.server.gateway.users import Users
 from kvnode.server.process import Start
 from kvnode.state.quota import ALARM_CORRUPT, Alarm, decode_alarms
 from kvnode.storage.disk_space import DATABASE_FULL_TEXT, QUORUM_FULL_TEXT, DiskSpace
-from kvnode.storage.quarantine import read_mark
+from kvnode.storage.quarantine import read_quarantine
 
 APPLIED_SECONDS = 0.002
 _ANY_KEY = rpcpb.RangeRequest(key=b"\0", count_only=True).SerializeToString()
 
 
 @dataclass
-class Member:
+class LocalMember:
     start: Start
     counters: SharedCounters
     cluster: Cluster
-    gate: Gate
+    availability: Availability
     view: DatabaseView
     turns: Turns
     requests: OwnRequests
@@ -98,8 +98,8 @@ class Member:
         stored, quarantine = b"", ""
         if counters.get(QUARANTINE):
             alarms = [Alarm(self.member_id, ALARM_CORRUPT, False)]
-            mark = read_mark(view.layout.state)
-            quarantine = mark.why if mark is not None else "the repair is almost complete"
+            quarantine_file = read_quarantine(view.layout.state)
+            quarantine = quarantine_file.why if quarantine_file else "the repair is almost complete"
         elif view.store is not None:
             with view.begin_read() as txn:
                 used = txn.used_bytes()
@@ -157,7 +157,7 @@ class Member:
     # --- requests to the node's other processes -------------------------------------------------
 
     def propose(self, kind: int, body: bytes, done: Done, user: int, author: bytes = b"") -> None:
-        if self.gate.closed:
+        if self.availability.closed:
             done(Code.QUARANTINED, b"")
         else:
             token = self.requests.propose(kind, body, done, user, author)
@@ -173,7 +173,7 @@ class Member:
     def read(self, body: bytes, done: Done) -> None:
         self.requests.read(body, done)
 
-    def barrier(self, done: Callable[[int], None]) -> None:
+    def wait_read_index(self, done: Callable[[int], None]) -> None:
         self.requests.read(_ANY_KEY, lambda code, _: done(code))
 
     def defragment(self, done: Done) -> None:

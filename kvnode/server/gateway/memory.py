@@ -156,8 +156,8 @@ class MemoryGuard:
             self.discard()
         if not self.accounts.exhausted:
             self.fine_at = self.now()
-            mark = max(COLLECT_AT * self.limit, self.used_at_collect + self.limit / 16)
-            if self.much_was_released() or self.used > mark:
+            threshold = max(COLLECT_AT * self.limit, self.used_at_collect + self.limit / 16)
+            if self.much_was_released() or self.used > threshold:
                 self.collect()
         elif self.now() > self.evicted_at + ROUND_SECONDS:
             if self.evicted_at > self.fine_at:

@@ -30,7 +30,7 @@ from kvnode.base.sources import Peer
 from kvnode.net.native import ITEM_BYTES
 from kvnode.proto import kvnodepb_pb2 as kvnodepb
 from kvnode.server.gateway.keepalives import FRAME_OF
-from kvnode.server.gateway.member import Member
+from kvnode.server.gateway.member import LocalMember
 from kvnode.server.gateway.slow_log import Client, SlowLog
 
 TURN_REQUESTS = 64      # per connection
@@ -61,7 +61,7 @@ class Handshake:
     conns: NativeConnections
     conn: int
     generation: int
-    member: Member
+    member: LocalMember
     batch_bytes_max: int
     login: Login | None = None
     """Set if the client has shown a token, which may expire."""
@@ -88,10 +88,10 @@ class Handshake:
             # The client can request the status. For anything else it must log in again later.
             self.find_session(USER_INVALID)
         else:
-            self.member.barrier(self.guarded(self.log_in))
+            self.member.wait_read_index(self.guarded(self.log_in))
 
     def log_in(self, code: int) -> None:
-        """Identify the user after a read barrier. Without authentication, everyone is anonymous."""
+        """Identify the user after a read index. Without authentication, everyone is anonymous."""
         hello, users = self.hello, self.member.users
         user = users.user_of(hello.token.encode(), b"") if users.state()[0] else USER_NOBODY
         if code:
@@ -118,7 +118,7 @@ class Handshake:
         hello, member = self.hello, self.member
         if not hello.session and not hello.want_session:
             self.accept(0)
-        elif member.gate.closed:
+        elif member.availability.closed:
             self.reject(Code.QUARANTINED, "no session")
         elif hello.session and member.has_session(hello.session, user):
             self.accept(hello.session)
@@ -126,7 +126,7 @@ class Handshake:
             # The next steps need a leader. The client can try another member.
             self.reject(Code.NO_LEADER, "this member sees no leader")
         elif hello.session:
-            member.barrier(self.guarded(self.find_session_again))     # this member may be lagging
+            member.wait_read_index(self.guarded(self.find_session_again))     # this member may lag
         else:
             self.open_session()
 
@@ -182,7 +182,7 @@ class NativeAdmin:
     """Handles the events that the compiled parser leaves to Python."""
 
     conns: NativeConnections
-    member: Member
+    member: LocalMember
     leases: LeaseCalls
     admission: Admission
     accounts: MemoryAccounts
@@ -227,7 +227,7 @@ class NativeAdmin:
         def execute(denied: int) -> None:
             if denied:
                 respond(denied, b"")
-            elif self.member.gate.closed and kind != Kind.STATUS:
+            elif self.member.availability.closed and kind != Kind.STATUS:
                 respond(Code.QUARANTINED, b"")
             elif kind in FRAME_OF:
                 self.leases.submit(kind, body, respond, user)
@@ -240,8 +240,8 @@ class NativeAdmin:
                 respond(Code.UNKNOWN_KIND, b"")
 
         if self.admission.admit(user, need):
-            # This member's database may be lagging, so check again after a read barrier.
-            self.member.barrier(_guarded(
+            # This member's database may be lagging, so check again after a read index.
+            self.member.wait_read_index(_guarded(
                 self.conns, conn, generation,
                 lambda code: execute(code or self.admission.admit(user, need))))
         else:

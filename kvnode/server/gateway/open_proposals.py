@@ -4,11 +4,11 @@ A proposal or its result can be lost, so it is sent again when:
   - the gateway reconnects to consensus (`Gateway.on_consensus_up`);
   - the leader changes (`on_leader`);
   - an applier sends its first HEAD frame, or has installed a snapshot (`Gateway.on_applier`);
-  - another member leads, and a marker has overtaken it (`tick`);
+  - another member leads, and an empty proposal has overtaken it (`tick`);
   - a resent copy is refused because the disk is full (`on_refused`).
 
-A late result proves no loss, because the link may be slow. So the gateway first sends a marker,
-which is an empty proposal. Proposals and results stay in order. Once the marker has its result,
+A late result proves no loss, because the link may be slow. So the gateway first sends an empty
+proposal. Proposals and results stay in order. Once the empty proposal has its result,
 the earlier proposals without one are lost.
 
 In a cluster, gRPC clients get an error after etcd's request timeout, but the proposal stays open
@@ -32,7 +32,7 @@ from kvnode._core.shared import metrics
 from kvnode.base.codes import Code
 from kvnode.base.failpoint import armed, hit
 from kvnode.base.limits import SESSION_WINDOW
-from kvnode.net.frames import Frame, Refusal
+from kvnode.net.frames import Frame, ProposalRefusal
 from kvnode.server.gateway.cluster import Cluster
 from kvnode.server.gateway.links import ReconnectingLink
 from kvnode.server.gateway.turns import Turns
@@ -71,10 +71,10 @@ class OpenProposals:
     open: dict[int, Proposal] = field(default_factory=dict)
     progress_at: float = 0.0
     stuck: bool = False
-    marker: int | None = None
-    """The number of the open marker."""
+    empty_number: int | None = None
+    """The number of the open empty proposal."""
     suspects: set[int] = field(default_factory=set)
-    """The proposals that were last sent before the marker."""
+    """The proposals that were last sent before the empty proposal."""
     last_resent: int = 0
     """The highest number of a proposal that was sent more than once."""
 
@@ -104,8 +104,8 @@ class OpenProposals:
     def forget_finished(self) -> None:
         for number in self.proposer.take_finished():
             self.open.pop(number, None)
-            if number == self.marker:
-                self.marker = None
+            if number == self.empty_number:
+                self.empty_number = None
                 for lost in sorted(self.suspects):
                     self._resend(lost)
 
@@ -119,7 +119,7 @@ class OpenProposals:
         if is_new:
             self.send_again()
         elif self.open:
-            self._send_marker()
+            self._send_empty()
 
     def _resend(self, number: int) -> None:
         self.suspects.discard(number)
@@ -135,7 +135,7 @@ class OpenProposals:
         A repeated proposal may already have been executed, so it is resent until it is accepted.
         Otherwise its clients get the error.
         """
-        refusal = Refusal.decode(payload)
+        refusal = ProposalRefusal.decode(payload)
         batch = refusal.batch
         number = next((number for number, one in self.open.items() if one.batch == batch), None)
         if number is None:
@@ -169,7 +169,7 @@ class OpenProposals:
                 if now - proposal.created_at > self.cluster.timeout:
                     self._give_up(proposal, Code.TIMEOUT)
             if self.cluster.leads_elsewhere():
-                self._maybe_send_marker(now)
+                self._maybe_send_empty(now)
         stuck = serving and bool(self.open) and now - self.progress_at > STUCK_SECONDS
         if stuck and not self.stuck:
             log.error(f"nothing was acknowledged for {STUCK_SECONDS:g} s though writes are "
@@ -178,24 +178,24 @@ class OpenProposals:
             log.info("writes are acknowledged again")
         self.stuck = stuck
 
-    def _maybe_send_marker(self, now: float) -> None:
-        """Send a marker if a result is overdue."""
+    def _maybe_send_empty(self, now: float) -> None:
+        """Send an empty proposal if a result is overdue."""
         overdue = [one for one in self.open.values() if now - one.sent_at > one.resend_after]
         for proposal in overdue:
             proposal.sent_at = now
             proposal.resend_after = min(2 * proposal.resend_after, REPEAT_SECONDS_MAX)
         if overdue:
-            self._send_marker()
+            self._send_empty()
 
-    def _send_marker(self) -> None:
-        """Send a new marker, or repeat the open one, which may be lost."""
-        if self.marker is not None:
-            self._resend(self.marker)
+    def _send_empty(self) -> None:
+        """Send a new empty proposal, or repeat the open one, which may be lost."""
+        if self.empty_number is not None:
+            self._resend(self.empty_number)
         else:
             now = self.turns.loop.time()
             self.suspects = set(self.open)
-            self.marker, batch = self.proposer.take_marker()
-            self.open[self.marker] = Proposal(batch, now, now, clients_wait=False)
+            self.empty_number, batch = self.proposer.take_empty()
+            self.open[self.empty_number] = Proposal(batch, now, now, clients_wait=False)
             self.consensus.send(Frame.PROPOSE, batch)
 
     def _why_stuck(self) -> str:

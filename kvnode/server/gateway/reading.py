@@ -1,12 +1,12 @@
 """Serves each read once the database contains every write that was acknowledged before it arrived.
 
-Queued reads share one barrier, which determines the commit index. A sole voter finds the index in a
-shared counter. Otherwise consensus confirms it with a quorum. Once this member has applied the
+Queued reads share one read index, which is the current commit index. A sole voter finds the index
+in a shared counter. Otherwise consensus confirms it with a quorum. Once this member has applied the
 index, `_core/gateway/read_queue` serves the reads. Caller: server/gateway/gateway.
 
 Invariants:
-  1. A read's barrier starts after the read has arrived.
-  2. A read is never served by a barrier that was started for other reads.
+  1. A read index is requested after its reads have arrived.
+  2. A read is never served by a read index that was requested for other reads.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ from kvnode._core.gateway.read_queue import ReadQueue
 from kvnode._core.shared import metrics
 from kvnode._core.shared.counters import COMMIT, SOLE, TERM, SharedCounters
 from kvnode.base.codes import Code
-from kvnode.net.frames import BarrierOk, Frame, ReadBarrier
+from kvnode.net.frames import Frame, ReadIndex, ReadIndexOk
 from kvnode.server.gateway.cluster import Cluster
 from kvnode.server.gateway.database_view import DatabaseView
 from kvnode.server.gateway.links import ReconnectingLink
@@ -35,9 +35,9 @@ class Reading:
     index: int | None = None
     """The index that the waiting reads need, or None if it is not known yet."""
     since: float = 0.0
-    barrier: int = 0
+    request_number: int = 0
     requested: bool = False
-    """The current barrier was sent to consensus, which has not responded yet."""
+    """The current request was sent to consensus, which has not responded yet."""
 
     def serve(self) -> None:
         """Serve all reads that are ready."""
@@ -54,20 +54,20 @@ class Reading:
                 self.turns.soon()
 
     def _advance(self) -> None:
-        """Start a barrier for the queued reads, and serve those whose index has been applied."""
+        """Request a read index for the queued reads, and serve those whose index is applied."""
         queue = self.queue
         while queue.reads_waiting or queue.reads_queued:
             if not queue.reads_waiting:
-                queue.start_barrier()
+                queue.start_read_index()
                 self.since = self.turns.loop.time()
                 self.requested = False
                 commit = self.counters.get(COMMIT)
                 self.index = commit & ~SOLE if commit & SOLE else None
             if self.index is None:
                 if not self.requested:      # also after consensus has restarted
-                    self.barrier += 1
-                    request = ReadBarrier(self.barrier).encode()
-                    self.requested = self.consensus.send(Frame.READ_BARRIER, request)
+                    self.request_number += 1
+                    request = ReadIndex(self.request_number).encode()
+                    self.requested = self.consensus.send(Frame.READ_INDEX, request)
                 return
             reader = self.view.snapshot()
             if reader.applied_index < self.index:
@@ -77,12 +77,12 @@ class Reading:
             queue.set_term(self.counters.get(TERM))
             queue.serve_waiting(reader)
 
-    def on_barrier(self, payload: bytes) -> None:
-        """Handle a BARRIER_OK frame from consensus."""
-        barrier = BarrierOk.decode(payload)
-        if barrier.number == self.barrier and self.requested:
+    def on_read_index(self, payload: bytes) -> None:
+        """Handle a READ_INDEX_OK frame from consensus."""
+        reply = ReadIndexOk.decode(payload)
+        if reply.number == self.request_number and self.requested:
             self.requested = False
-            self.index = barrier.index
+            self.index = reply.index
 
     def refuse_all(self, code: Code) -> None:
         """Fail all reads, including those that have been served in part."""
@@ -101,6 +101,6 @@ class Reading:
             if not self.cluster.leader():
                 metrics.READ_INDEXES_FAILED.add()
                 if self.queue.reads_queued:
-                    self.queue.start_barrier()
+                    self.queue.start_read_index()
                     self.queue.refuse_waiting(Code.NO_LEADER)
             self.turns.soon()

@@ -65,7 +65,7 @@ class FakeNode:
         self.proposed: list[tuple[int, bytes]] = []
         self.outcome: tuple[int, bytes] = (Code.OK, b"")
         self.ready = Code.OK
-        self.barriers = 0
+        self.read_indexes = 0
         self.found: tuple[int, HashOfKeys | None] = (Code.OK, None)
         self.hashed: list[tuple[int, bool]] = []
         self.seen = Facts(4096, 1024, 2 << 30, 8, 20, 19, 2)
@@ -92,8 +92,8 @@ class FakeNode:
     def read(self, body: bytes, done: Done) -> None:
         done(self.ready, b"")
 
-    def barrier(self, done) -> None:
-        self.barriers += 1
+    def wait_read_index(self, done) -> None:
+        self.read_indexes += 1
         done(self.ready)
 
     def defragment(self, done: Done) -> None:
@@ -141,7 +141,7 @@ def test_status_reports_a_missing_leader_and_each_alarm(node, router):
     ]  # fmt: skip
 
 
-def test_active_alarms_are_listed_after_a_barrier(node, router):
+def test_active_alarms_are_listed_after_a_read_index(node, router):
     node.seen = Facts(1, 1, 1, 8, 1, 1, 1, ((1, 8), (2, 5)))
     nospace = rpcpb.AlarmMember(memberID=8, alarm=rpcpb.NOSPACE)
     corrupt = rpcpb.AlarmMember(memberID=5, alarm=rpcpb.CORRUPT)
@@ -150,7 +150,7 @@ def test_active_alarms_are_listed_after_a_barrier(node, router):
         answer = rpcpb.AlarmResponse(header=HEADER, alarms=found)
         assert router.call(M + "Alarm", request) == answer
         assert native_call(node, Kind.ALARM, request) == (Code.OK, answer.SerializeToString())
-    assert (node.barriers, node.proposed) == (6, [])
+    assert (node.read_indexes, node.proposed) == (6, [])
     node.ready = Code.NO_LEADER
     assert router.call(M + "Alarm", b"") == (Grpc.UNAVAILABLE, "etcdserver: no leader")
 
@@ -210,9 +210,9 @@ def test_member_list(node, router):
         ],
     )  # fmt: skip
     assert router.call(path, rpcpb.MemberListRequest()) == expected
-    assert node.barriers == 0
+    assert node.read_indexes == 0
     assert router.call(path, rpcpb.MemberListRequest(linearizable=True)) == expected
-    assert node.barriers == 1
+    assert node.read_indexes == 1
     node.ready = Code.NO_LEADER
     assert router.call(path, rpcpb.MemberListRequest(linearizable=True)) == (
         Grpc.UNAVAILABLE, "etcdserver: no leader",
@@ -261,7 +261,7 @@ def native_call(node, kind, request):
 def test_the_native_member_list_includes_native_urls(node, router):
     code, body = native_call(node, Kind.MEMBER_LIST, rpcpb.MemberListRequest())
     found = kvnodepb_pb2.MemberListResponse.FromString(body)
-    assert (code, node.barriers) == (Code.OK, 0)
+    assert (code, node.read_indexes) == (Code.OK, 0)
     assert [list(member.zmqURLs) for member in found.members] == [
         ["tcp://10.0.0.1:2382", "tcp://10.0.0.1:9"], ["tcp://h:2382"],
     ]
@@ -271,7 +271,7 @@ def test_the_native_member_list_includes_native_urls(node, router):
     assert router.call("/etcdserverpb.Cluster/MemberList", rpcpb.MemberListRequest()) == as_etcds
     node.ready = Code.NO_LEADER
     asked = native_call(node, Kind.MEMBER_LIST, rpcpb.MemberListRequest(linearizable=True))
-    assert asked == (Code.NO_LEADER, b"") and node.barriers == 1
+    assert asked == (Code.NO_LEADER, b"") and node.read_indexes == 1
 
 
 def test_hash_kv_over_the_native_protocol(node):
@@ -345,11 +345,11 @@ def test_a_response_after_a_disconnect_is_dropped(node, router):
     assert (call.sent, call.status) == ([], None)
 
 
-def test_auth_queries_wait_for_a_barrier(node, router):
+def test_auth_queries_wait_for_a_read_index(node, router):
     assert router.call("/etcdserverpb.Auth/AuthStatus", b"") == rpcpb.AuthStatusResponse(
         header=HEADER, authRevision=1
     )
-    assert node.barriers == 1
+    assert node.read_indexes == 1
     node.ready = Code.NO_LEADER
     for name in ("AuthStatus", "Authenticate", "UserGet", "UserList", "RoleGet", "RoleList"):
         assert router.call(f"/etcdserverpb.Auth/{name}", b"") == (

@@ -15,11 +15,11 @@ from typing import Any
 
 import pytest
 
-from kvnode.backup import follower
+from kvnode.backup import capture
 from kvnode.backup.archive import Archive
-from kvnode.backup.changes import list_histories
+from kvnode.backup.changes import list_timelines
 from kvnode.backup.choosing import choose
-from kvnode.backup.encryption import Keys
+from kvnode.backup.encryption import AgeKeys
 from kvnode.backup.periods import NotArchivedError, list_periods, time_text
 from kvnode.backup.storage import Folder
 from kvnode.base.errors import DiskError, UnavailableError
@@ -74,7 +74,7 @@ def listed(archive: Archive, capfd: pytest.CaptureFixture[str]) -> list[str]:
 def moment() -> int:
     """Returns a time that is after all earlier writes, and before all later ones."""
     time.sleep(0.003)
-    now = follower.now_ms()
+    now = capture.now_ms()
     time.sleep(0.003)
     return now
 
@@ -119,7 +119,7 @@ def test_a_restore_has_the_keys_and_leases_of_its_time(
             following.wait(second)
             second.put("later", "6")
             following.wait(second)
-        assert len(list_histories(archive.storage)) == 2
+        assert len(list_timelines(archive.storage)) == 2
         assert restored(archive) == live(second)
         assert restored(archive, time_ms=at_ms) == expected
 
@@ -135,7 +135,7 @@ def test_a_lease_ends_although_its_lookup_has_failed(
         following.wait(client)
         lease = client.grant(700).id
         with monkeypatch.context() as patch:
-            patch.setattr(follower.WatchClient, "time_to_live", fail)
+            patch.setattr(capture.WatchClient, "time_to_live", fail)
             client.put("lock", "1", lease=lease)
             following.wait(client)
         client.put("other", "2")
@@ -143,7 +143,7 @@ def test_a_lease_ends_although_its_lookup_has_failed(
     assert [one.leases for one in choose(archive).changes()] == [{lease: 0}, {lease: 700}]
 
 
-def test_two_archivers_write_one_history(url: str, client: Client, archive: Archive) -> None:
+def test_two_archivers_write_one_timeline(url: str, client: Client, archive: Archive) -> None:
     with Following(archive, url) as one, Following(archive, url) as other:
         first = one.wait(client).last
         wait_until("both follow", lambda: one.log and other.log)
@@ -205,7 +205,7 @@ class Stalling(Folder):
 def test_a_stalled_bucket_stops_the_reading_and_raises_the_lag(
     url: str, client: Client, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(follower, "FILE_BYTES", 50_000)
+    monkeypatch.setattr(capture, "FILE_BYTES", 50_000)
     storage = Stalling(str(tmp_path))
     with Following(Archive(storage), url) as following:
         archiver = following.archiver
@@ -219,8 +219,8 @@ def test_a_stalled_bucket_stops_the_reading_and_raises_the_lag(
             for number in range(100):
                 last = client.put(f"key{number % 5}", bytes(40_000)).revision
             stalled_at = time.monotonic()
-            assert archiver._follower
-            events = archiver._follower.events
+            assert archiver._capture
+            events = archiver._capture.events
             wait_until("the buffer is full", lambda: events.size >= 50_000)
             wait_until("the lag rises", lambda: time.monotonic() > stalled_at + 0.3)
             assert events.last < last and archiver.lag() > 0.8
@@ -236,9 +236,9 @@ def test_a_stuck_watch_raises_the_lag_and_is_replaced(
     url: str, client: Client, archive: Archive, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The member answers reads and progress requests, but its watch delivers no events."""
-    stuck, real = threading.Event(), follower.WatchClient.watch_stream
+    stuck, real = threading.Event(), capture.WatchClient.watch_stream
 
-    async def watch_stream(self: follower.WatchClient) -> object:
+    async def watch_stream(self: capture.WatchClient) -> object:
         stream = await real(self)
         receive, is_first = stream.receive, not stuck.is_set()
 
@@ -250,8 +250,8 @@ def test_a_stuck_watch_raises_the_lag_and_is_replaced(
         stream.receive = filtered       # type: ignore[method-assign]
         return stream
 
-    monkeypatch.setattr(follower.WatchClient, "watch_stream", watch_stream)
-    monkeypatch.setattr(follower, "STALL_SECONDS", 3600)
+    monkeypatch.setattr(capture.WatchClient, "watch_stream", watch_stream)
+    monkeypatch.setattr(capture, "STALL_SECONDS", 3600)
     with Following(archive, url) as following:
         last = following.wait(client).last
         stuck.set()
@@ -261,8 +261,8 @@ def test_a_stuck_watch_raises_the_lag_and_is_replaced(
         assert following.archiver.lag() > 0.4
         (period,) = list_periods(archive)
         assert period.last == last and period.end_ms < written_ms
-        assert following.archiver._follower
-        following.archiver._follower._stall_seconds = 0
+        assert following.archiver._capture
+        following.archiver._capture._stall_seconds = 0
         following.wait(client)
     assert any("the watch is stuck" in line for line in following.log)
     assert restored(archive) == live(client)
@@ -274,7 +274,7 @@ def test_a_revision_above_the_clients_memory_limit(
     archive: Archive, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, native: bool
 ) -> None:
     """Each event repeats the message. The probes wait until the events are read."""
-    monkeypatch.setattr(follower, "TICK_SECONDS", 0.005)
+    monkeypatch.setattr(capture, "TICK_SECONDS", 0.005)
     with (Node(tmp_path / "data", f"--max-client-bytes={4 << 20}") as node,
           Client(url := node.endpoint if native else f"http://{node.address}", 60) as client):
         with Following(archive, url) as following:
@@ -342,8 +342,8 @@ def test_etcd_is_rewound_under_the_same_cluster_id(
     key = pyrage.x25519.Identity.generate()
     (tmp_path / "key").write_text(str(key))
     place = Folder(str(tmp_path / "archive"))
-    writer = Archive(place, Keys([str(key.to_public())] * encrypted))
-    reader = Archive(place, Keys((), [str(tmp_path / "key")]))
+    writer = Archive(place, AgeKeys([str(key.to_public())] * encrypted))
+    reader = Archive(place, AgeKeys((), [str(tmp_path / "key")]))
     etcd = Etcd(tmp_path / "etcd")
     url, states = f"http://{etcd.address}", []
     for value, count in ("lost", 3), ("kept", writes):
@@ -361,7 +361,7 @@ def test_etcd_is_rewound_under_the_same_cluster_id(
     assert restored(reader, time_ms=states[0][0]) == states[0][1]
     assert restored(reader, time_ms=states[1][0]) == states[1][1]
     if writes == 3:
-        with pytest.raises(NotArchivedError, match="several histories"):
+        with pytest.raises(NotArchivedError, match="several timelines"):
             choose(reader, revision=4)
 
 

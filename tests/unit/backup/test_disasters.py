@@ -82,7 +82,7 @@ def test_two_archivers_are_killed_while_they_prune(tmp_path: Path) -> None:
                     except NotArchivedError:    # pruning was faster
                         assert list_periods(archive)[0].first > oldest
             wait_until("it has pruned", lambda: any(
-                "files of history" in line for one in archivers for line in list(one.tail)), 90)
+                "files of timeline" in line for one in archivers for line in list(one.tail)), 90)
             wait_archived(archive, client)
         finally:
             for archiver in archivers:
@@ -131,7 +131,7 @@ def test_the_watched_member_freezes_and_the_cluster_is_recovered(tmp_path: Path)
             survivor.start()
             client.put("key", "after the recovery")
             after = wait_archived(archive, client)
-            assert before.history.startswith("0001-") and after.history.startswith("0002-")
+            assert before.timeline.startswith("0001-") and after.timeline.startswith("0002-")
             assert restored(archive) == live(client)
             assert restored(archive, time_ms=before.end_ms) == expected
     finally:

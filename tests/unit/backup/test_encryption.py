@@ -15,7 +15,7 @@ from pyrage import x25519
 
 from kvnode.backup import archive as module
 from kvnode.backup.archive import Archive, Backup
-from kvnode.backup.encryption import Keys, NoKeyError
+from kvnode.backup.encryption import AgeKeys, NoKeyError
 from kvnode.backup.packing import PackedFiles
 from kvnode.backup.storage import Folder
 from kvnode.base.errors import CorruptionError
@@ -37,12 +37,12 @@ def new_key(path: Path) -> str:
 
 
 def add(folder: Path, *recipients: str, taken: int = 0) -> Backup:
-    return Archive(Folder(str(folder)), Keys(recipients)).add(
+    return Archive(Folder(str(folder)), AgeKeys(recipients)).add(
         io.BytesIO(SNAPSHOT), Backup(taken, "c", 9, 1, 5, bytes=len(SNAPSHOT), version="3.7.0"))
 
 
 def reader(folder: Path, *identities: Path) -> Archive:
-    return Archive(Folder(str(folder)), Keys((), map(str, identities)))
+    return Archive(Folder(str(folder)), AgeKeys((), map(str, identities)))
 
 
 def test_each_recipient_decrypts_alone(tmp_path: Path) -> None:
@@ -92,7 +92,8 @@ def test_damage_is_found_without_a_key_and_is_not_called_a_wrong_key(tmp_path: P
 
 def test_a_forged_file_is_refused(tmp_path: Path) -> None:
     """Its checksum is right, but it is not what its name says, or it is too large."""
-    files = PackedFiles(Folder(str(tmp_path)), Keys([new_key(tmp_path / "k")], [f"{tmp_path}/k"]))
+    files = PackedFiles(Folder(str(tmp_path)),
+                        AgeKeys([new_key(tmp_path / "k")], [f"{tmp_path}/k"]))
     for extension in (".zst", ".zst.age"):
         for data in (b"", b"junk" * 9):
             name = f"forged-{hashlib.sha256(data).hexdigest()}{extension}"

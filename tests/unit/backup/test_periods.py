@@ -11,7 +11,7 @@ import pytest
 
 from kvnode._core.codec.changes import ChangeBuffer
 from kvnode.backup.archive import Archive, Backup
-from kvnode.backup.changes import ChangeFile, last_file, list_histories, write_changes
+from kvnode.backup.changes import ChangeFile, last_file, list_timelines, write_changes
 from kvnode.backup.choosing import choose
 from kvnode.backup.drill import verify_period
 from kvnode.backup.periods import NotArchivedError, list_periods
@@ -22,7 +22,7 @@ from kvnode.cli.main import run
 from kvnode.client.results import WatchResult
 from kvnode.proto import kv_pb2, rpc_pb2
 
-HISTORY = "0001-c"
+TIMELINE = "0001-c"
 
 
 def response(*revisions: int, value: bytes = b"v", stamped: bool = True) -> bytes:
@@ -34,16 +34,18 @@ def response(*revisions: int, value: bytes = b"v", stamped: bool = True) -> byte
 
 
 def add_file(
-    archive: Archive, first: int, last: int, history: str = HISTORY, value: bytes = b"v"
+    archive: Archive, first: int, last: int, timeline: str = TIMELINE, value: bytes = b"v"
 ) -> ChangeFile:
-    file = ChangeFile(history, f"2027-01-05T{first // 10:02}", first, last, first * 1000,
+    file = ChangeFile(timeline, f"2027-01-05T{first // 10:02}", first, last, first * 1000,
                       last * 1000, 0)
     return write_changes(archive, file, response(*range(first, last + 1), value=value), {})
 
 
-def add_snapshot(archive: Archive, revision: int, history: str = HISTORY, taken: int = 0) -> Backup:
+def add_snapshot(
+    archive: Archive, revision: int, timeline: str = TIMELINE, taken: int = 0
+) -> Backup:
     return archive.add(io.BytesIO(b"x"), Backup(
-        taken or revision, history[-1:] or "c", revision, 1, 0, 1, "3.7.0", history=history))
+        taken or revision, timeline[-1:] or "c", revision, 1, 0, 1, "3.7.0", timeline=timeline))
 
 
 def revisions(archive: Archive, **wanted: int) -> list[int]:
@@ -132,7 +134,8 @@ def test_a_missing_or_damaged_file_is_never_skipped(archive: Archive, tmp_path: 
     with pytest.raises(NotArchivedError, match="revision 4 has just been removed"):
         verify_period(period)
     for check in (lambda: choose(archive)), (lambda: verify_period(list_periods(archive)[0])):
-        with pytest.raises(CorruptionError, match="revisions 4 to 6 of history 0001-c are missing"):
+        with pytest.raises(CorruptionError,
+                           match="revisions 4 to 6 of timeline 0001-c are missing"):
             check()
     with pytest.raises(NotArchivedError):
         choose(archive, revision=8)
@@ -168,11 +171,11 @@ def test_a_named_snapshot_is_not_restored_for_an_earlier_time(archive: Archive) 
 def add_minutes(archive: Archive, *files: tuple[int, ...]) -> None:
     """Adds files, each given as its hour in 1970 and the minutes of its revisions."""
     add_snapshot(archive, last := 1)
-    write_changes(archive, ChangeFile(HISTORY, "1970-01-01T00", 1, 1, 0, 0, 0), b"", {})
+    write_changes(archive, ChangeFile(TIMELINE, "1970-01-01T00", 1, 1, 0, 0, 0), b"", {})
     for hour, *minutes in files:
         events = [kv_pb2.Event(kv={"mod_revision": at, "stamp": {"time_ms": minute * 60_000}})
                   for at, minute in enumerate(minutes, last + 1)]
-        file = ChangeFile(HISTORY, f"1970-01-01T{hour:02}", last + 1, last := last + len(events),
+        file = ChangeFile(TIMELINE, f"1970-01-01T{hour:02}", last + 1, last := last + len(events),
                           minutes[0] * 60_000, minutes[-1] * 60_000, 0)
         write_changes(archive, file, rpc_pb2.WatchResponse(events=events).SerializeToString(), {})
 
@@ -203,40 +206,40 @@ def test_a_clock_that_was_far_ahead_spoils_only_its_hour(
     assert re.search("twice .*T01:10.* to .*T02:00", capfd.readouterr().out)
 
 
-def test_a_newer_history_without_a_snapshot_is_not_passed_over(archive: Archive) -> None:
+def test_a_newer_timeline_without_a_snapshot_is_not_passed_over(archive: Archive) -> None:
     add_snapshot(archive, 1)
     add_file(archive, 1, 1)
     add_file(archive, 2, 3)
     add_file(archive, 8, 9, "0002-c")
     with pytest.raises(CorruptionError, match=r"0002-c .* no intact snapshot.* name 0001-c"):
         choose(archive)
-    assert choose(archive, HISTORY).revision == 3
+    assert choose(archive, TIMELINE).revision == 3
 
 
-@pytest.mark.parametrize("history", [HISTORY, "0002-c"])
-def test_verify_finds_a_history_whose_only_manifest_is_gone(
-    archive: Archive, capfd: pytest.CaptureFixture[str], history: str
+@pytest.mark.parametrize("timeline", [TIMELINE, "0002-c"])
+def test_verify_finds_a_timeline_whose_only_manifest_is_gone(
+    archive: Archive, capfd: pytest.CaptureFixture[str], timeline: str
 ) -> None:
     verify = ["backup", "verify", "--from", archive.storage.place]
     snapshots = {}
-    for name, revision in (HISTORY, 1), ("0002-c", 8):
+    for name, revision in (TIMELINE, 1), ("0002-c", 8):
         snapshots[name] = add_snapshot(archive, revision, name)
         add_file(archive, revision, revision + 1, name)
     assert run(verify) == 0
-    archive.storage.remove([f"{snapshots.pop(history).name}.json"])
+    archive.storage.remove([f"{snapshots.pop(timeline).name}.json"])
     assert run(verify) == 1
-    assert f"{history}: its changes can't be restored" in capfd.readouterr().err
+    assert f"{timeline}: its changes can't be restored" in capfd.readouterr().err
     (other,) = snapshots
     assert run([*verify, other]) == 0
     list(prune(archive, other, 1000, 60_000))       # It expires, but its files stay for a while.
-    assert last_file(archive.storage, history) and run(verify) == 0
+    assert last_file(archive.storage, timeline) and run(verify) == 0
 
 
 def test_two_clusters_at_once_need_a_name(archive: Archive) -> None:
-    for history in HISTORY, "0002-d":
-        add_snapshot(archive, 1, history)
-        add_file(archive, 1, 1, history)
-        add_file(archive, 2, 5, history)
+    for timeline in TIMELINE, "0002-d":
+        add_snapshot(archive, 1, timeline)
+        add_file(archive, 1, 1, timeline)
+        add_file(archive, 2, 5, timeline)
     for wanted in {}, {"revision": 3}, {"time_ms": 3000}:
         with pytest.raises(NotArchivedError, match="several"):
             revisions(archive, **wanted)
@@ -263,12 +266,12 @@ class Interleaved(Folder):
 def test_every_listed_time_restores_during_and_after_pruning(archive: Archive) -> None:
     current = "0002-c"
     plain = add_snapshot(archive, 1, "")
-    for history, firsts, snapshots in (HISTORY, (1, 5), (2,)), (current, range(11, 50, 6),
-                                                                (12, 20, 28, 45)):
+    for timeline, firsts, snapshots in (TIMELINE, (1, 5), (2,)), (current, range(11, 50, 6),
+                                                                  (12, 20, 28, 45)):
         for first in firsts:
-            add_file(archive, first, first + (3 if history == HISTORY else 5), history)
+            add_file(archive, first, first + (3 if timeline == TIMELINE else 5), timeline)
         for revision in snapshots:
-            add_snapshot(archive, revision, history)
+            add_snapshot(archive, revision, timeline)
     pruner = Archive(Interleaved(archive.storage.place, lambda: check_every_listed_time(archive)))
     begun = choose(archive, revision=19)
     assert list(prune(pruner, current, 20_000, 52_000)) == []
@@ -279,9 +282,9 @@ def test_every_listed_time_restores_during_and_after_pruning(archive: Archive) -
     assert [one.revision for one in archive.backups()] == [plain.revision, 28, 45]
     with pytest.raises(NotArchivedError, match="has just been removed"):
         list(begun.changes())
-    for now_ms in 10**6, 10**7:     # the current history always stays
+    for now_ms in 10**6, 10**7:     # the current timeline always stays
         list(prune(pruner, current, 10_000, now_ms))
-    assert list_histories(archive.storage) == [current]
+    assert list_timelines(archive.storage) == [current]
     assert revisions(archive) == list(range(45, 53))
     assert archive.keep(1, add_snapshot(archive, 60, "")) == [plain]
 
@@ -291,6 +294,6 @@ def test_the_snapshots_of_an_idle_cluster_are_pruned(archive: Archive) -> None:
     for taken in 10, 20, 30:
         add_snapshot(archive, 1, taken=taken)
     for now_ms in 30_000, 35_000:
-        list(prune(archive, HISTORY, 5000, now_ms))
+        list(prune(archive, TIMELINE, 5000, now_ms))
     assert [one.taken for one in archive.backups()] == [20, 30]
-    assert last_file(archive.storage, HISTORY) == tail
+    assert last_file(archive.storage, TIMELINE) == tail

@@ -14,7 +14,7 @@ from pyrage import x25519
 from kvnode import delete, pipeline, put
 from kvnode.backup import job
 from kvnode.backup.archive import Archive
-from kvnode.backup.encryption import Keys
+from kvnode.backup.encryption import AgeKeys
 from kvnode.backup.source import ArchiveSource
 from kvnode.backup.storage import Folder
 from kvnode.base.times import format_iso, from_ms
@@ -227,7 +227,7 @@ def test_no_gap_is_silent(client: Client, archive: Archive, kvnode: Command) -> 
     assert "are unknown" in kvnode("rollback", "--prefix=/shop/", "--to", at(15), status=1)
 
 
-def test_a_revision_of_two_histories_needs_a_choice(
+def test_a_revision_of_two_timelines_needs_a_choice(
     client: Client, archive: Archive, kvnode: Command
 ) -> None:
     old, new = (Recording(archive, name, client, ms(minute))
@@ -236,8 +236,8 @@ def test_a_revision_of_two_histories_needs_a_choice(
     old.catch_up(ms(1))
     new.catch_up(ms(11))
     assert "0001-a, 0002-b" in kvnode("revert", revision, status=1)
-    assert "has no history 3" in kvnode("history", "--history=3", status=1)
-    kvnode("revert", revision, "--history=0001-a")
+    assert "has no timeline 3" in kvnode("history", "--timeline=3", status=1)
+    kvnode("revert", revision, "--timeline=0001-a")
     assert stored(client) == {}
 
 
@@ -248,7 +248,7 @@ def test_an_encrypted_or_damaged_archive_says_so(
     right, wrong = x25519.Identity.generate(), x25519.Identity.generate()
     (tmp_path / "right").write_text(str(right))
     (tmp_path / "wrong").write_text(str(wrong))
-    archive = Archive(Folder(str(tmp_path)), Keys([str(right.to_public())]))
+    archive = Archive(Folder(str(tmp_path)), AgeKeys([str(right.to_public())]))
     recording = Recording(archive, "0001-c", client, ms(0))
     client.put("/shop/a", "1")
     recording.catch_up(ms(1))
@@ -262,7 +262,7 @@ def test_an_encrypted_or_damaged_archive_says_so(
                                 f"--identity={tmp_path}/right", status=1)
 
 
-@pytest.mark.parametrize("flag", ["--archive=", "--history=0001-c"])
+@pytest.mark.parametrize("flag", ["--archive=", "--timeline=0001-c"])
 def test_a_command_never_falls_back_to_the_cluster(node: Node, flag: str) -> None:
     """An unset variable must not make a revision mean one of the live cluster."""
     assert run(["history", flag, f"--endpoints={node.endpoint}"]) != 0

@@ -15,7 +15,7 @@ from bench.__main__ import measure
 from bench.groups import BUILDS, USUAL, Group
 from bench.publish import FAILOVERS, README_ROWS, publish
 from bench.rows import ROOT, Options, Row, read_rows, save_rows
-from bench.servers import Side, alternate, both_running, stop_filled, take_turns
+from bench.servers import Side, alternate, both_running, run_rounds, stop_filled
 from tests.support.etcd import find, why_missing
 from tests.support.linear import wait_until
 
@@ -54,7 +54,7 @@ def test_publishing_keeps_rows_that_were_not_measured_again(tmp_path: Path) -> N
     assert (tmp_path / "docs/images/benchmark.svg").read_text().count("<polyline") == 8
 
 
-def test_the_sides_take_turns_at_going_first() -> None:
+def test_the_sides_alternate_in_going_first() -> None:
     numbers = itertools.count()
     assert alternate(3, "ab", lambda _: next(numbers)) == [[0, 3, 4], [1, 2, 5]]
 
@@ -65,12 +65,12 @@ def test_only_the_measured_side_runs(tmp_path: Path) -> None:
         return all(Path(f"/proc/{pid}/stat").read_text().rpartition(") ")[2].startswith("T")
                    for pid in side.node.pids())
 
-    def turn(own: Side) -> None:
+    def measure(own: Side) -> None:
         wait_until("only the other side is paused",
                    lambda: all(paused(side) == (side is not own) for side in sides))
 
     with both_running(Options(1, 1, 1, tmp_path / "files", other_build=ROOT)) as sides:
-        take_turns(2, sides, turn)
+        run_rounds(2, sides, measure)
 
 
 def rows_of(groups: dict[str, Group], options: Options) -> set[tuple[str, str]]:

@@ -6,10 +6,10 @@ from typing import Any
 
 import pytest
 
-from kvnode.loadgen.results import Turn
+from kvnode.loadgen.measurement import Observer
+from kvnode.loadgen.results import Measurement
 from kvnode.loadgen.sandbox import Sandbox
 from kvnode.loadgen.target import Target
-from kvnode.loadgen.turn import Observer
 from kvnode.loadgen.workload import Workload
 from tests.support.etcd import Etcd, find, why_missing
 from tests.support.node import Node
@@ -27,11 +27,13 @@ def needs_etcd(way: str) -> bool:
     return way == "etcd"
 
 
-def load(urls: str, workload: Workload, observer: Observer | None = None, **more: Any) -> Turn:
+def load(
+    urls: str, workload: Workload, observer: Observer | None = None, **more: Any
+) -> Measurement:
     with Sandbox(Target("test", urls.split(","), 60), observer, verify=True, **more) as sandbox:
         return sandbox.run(workload)
 
 
-def errors(turn: Turn) -> set[str]:
-    return {text for figures in turn.operations.values() for text in figures.errors}.union(
-        turn.findings)
+def errors(measurement: Measurement) -> set[str]:
+    return {text for figures in measurement.operations.values() for text in figures.errors}.union(
+        measurement.findings)

@@ -74,7 +74,7 @@ def test_many_native_connections(node: Node) -> None:
     assert done.returncode == 0, done.stderr
 
 
-def test_targets_take_turns_and_runs_can_be_compared(
+def test_targets_alternate_and_runs_can_be_compared(
     bench: Bench, node: Node, tmp_path: Path
 ) -> None:
     old, new = tmp_path / "old.json", tmp_path / "new.json"

@@ -12,7 +12,7 @@ from kvnode.base.errors import ConfigError
 from kvnode.loadgen.objectives import misses, parse_objectives
 from kvnode.loadgen.recorder import POINTS_MAX, Recorder
 from kvnode.loadgen.report import render
-from kvnode.loadgen.results import ALL, Case, Run, Turn, new_histogram
+from kvnode.loadgen.results import ALL, Case, Measurement, Run, new_histogram
 from kvnode.loadgen.runner import Search
 from kvnode.loadgen.summary import conclusions, failures, notes, ratios, spread, tables
 from kvnode.loadgen.terminal import print_run
@@ -25,10 +25,10 @@ def samples(micros: list[int]) -> np.ndarray:
     return np.array([(0, value * 1000, 0, 1) for value in micros], SAMPLE)
 
 
-def turn(micros: list[int], failed: int = 0) -> Turn:
+def measurement(micros: list[int], failed: int = 0) -> Measurement:
     recorder = Recorder(PUT)
     recorder.add(samples(micros), {(0, "no leader"): failed})
-    return Turn(recorder.figures(1), [], [], 0, 0, 0, False, False, [])
+    return Measurement(recorder.figures(1), [], [], 0, 0, 0, False, False, [])
 
 
 def test_recording_in_bulk_equals_recording_each_value() -> None:
@@ -36,14 +36,14 @@ def test_recording_in_bulk_equals_recording_each_value() -> None:
     expected = new_histogram()
     for value in micros:
         expected.record_value(value)
-    assert turn(micros).operations[ALL].histogram == expected.encode().decode()
+    assert measurement(micros).operations[ALL].histogram == expected.encode().decode()
 
 
-def test_a_long_timeline_stays_short_and_keeps_its_spike() -> None:
+def test_a_long_series_stays_short_and_keeps_its_spike() -> None:
     recorder = Recorder(PUT)
     for second in range(1, 5001):
         recorder.add_point(second, samples([8192 if second == 7 else 1] * 3), {(0, "lost"): 1})
-    seconds, rates, tails, errors = zip(*recorder.timeline, strict=True)
+    seconds, rates, tails, errors = zip(*recorder.series, strict=True)
     assert len(seconds) <= POINTS_MAX
     assert (set(np.diff(seconds)), set(rates), sum(errors)) == ({4}, {3}, 5000)
     assert max(tails) == 0.008192
@@ -57,26 +57,27 @@ def test_a_long_timeline_stays_short_and_keeps_its_spike() -> None:
     ("errors<1%,rate>100", 25, ["errors<1% (20%)", "rate>100 (100/s)"]),
 ])
 def test_objectives(text: str, failed: int, missed: list[str]) -> None:
-    assert misses(parse_objectives(text, [PUT]), [turn([100] * 99 + [20_000], failed)]) == missed
+    assert misses(parse_objectives(text, [PUT]),
+                  [measurement([100] * 99 + [20_000], failed)]) == missed
 
 
-def test_a_turn_without_a_success_meets_no_latency() -> None:
-    assert misses(parse_objectives("p99<1h", [PUT]), [turn([])]) == ["p99<1h (no success)"]
+def test_a_measurement_without_a_success_meets_no_latency() -> None:
+    assert misses(parse_objectives("p99<1h", [PUT]), [measurement([])]) == ["p99<1h (no success)"]
 
 
-def run_of(*turns: Turn) -> Run:
-    return Run(targets={"a": ""}, cases=[Case(PUT, {"a": list(turns)})], objectives="p99<1h",
+def run_of(*measurements: Measurement) -> Run:
+    return Run(targets={"a": ""}, cases=[Case(PUT, {"a": list(measurements)})], objectives="p99<1h",
                verified=True)
 
 
 def test_a_load_that_the_quota_cut_short_meets_no_objective() -> None:
-    short = turn([100])
+    short = measurement([100])
     short.reached_quota = True
     assert "quota" in "".join(failures(run_of(short)))
 
 
 def test_a_run_that_could_not_be_checked_does_not_claim_to_be_correct() -> None:
-    unchecked = turn([100])
+    unchecked = measurement([100])
     assert "correct" in conclusions(run_of(unchecked))[-1]
     unchecked.findings.append("the keys could not be read back")
     assert failures(run_of(unchecked)) and not conclusions(run_of(unchecked))
@@ -88,7 +89,7 @@ def test_a_run_that_could_not_be_checked_does_not_claim_to_be_correct() -> None:
 def test_a_run_that_mostly_fails_has_failed(
     failed: int, gap: float, objectives: str, passes: bool
 ) -> None:
-    run = run_of(turn([100] * 100), bad := turn([100] * 10, failed))
+    run = run_of(measurement([100] * 100), bad := measurement([100] * 10, failed))
     run.objectives, bad.gaps = objectives, [(1 - gap, 10)]
     assert (not failures(run)) == passes
 
@@ -109,18 +110,18 @@ def test_unanswered_requests_are_latencies_but_not_throughput() -> None:
     recorder.add_to_last_point(unsent, {(0, "not sent"): 50})
     figures = recorder.figures(1)[ALL]
     assert figures.rate == 150 and figures.latency(75) < 0.001 and figures.latency(76) > 4
-    assert recorder.timeline == [(1, 1, 2**22 / 1e6, 50)]
+    assert recorder.series == [(1, 1, 2**22 / 1e6, 50)]
 
 
 def test_saved_runs_have_plain_percentiles() -> None:
-    saved = json.loads(run_of(turn(list(range(1, 101)))).encode())
-    assert saved["cases"][0]["turns"]["a"][0]["operations"]["put"]["latency_ms"] == {
+    saved = json.loads(run_of(measurement(list(range(1, 101)))).encode())
+    assert saved["cases"][0]["measurements"]["a"][0]["operations"]["put"]["latency_ms"] == {
         "p50": 0.05, "p90": 0.09, "p95": 0.095, "p99": 0.099, "p99.9": 0.1, "max": 0.1}
 
 
 @pytest.mark.parametrize("rounds", [1, 2])
 def test_a_comparison_of_single_rounds_says_so(rounds: int) -> None:
-    case = Case(PUT, {"a": [turn([100])] * 2, "b": [turn([100])] * rounds})
+    case = Case(PUT, {"a": [measurement([100])] * 2, "b": [measurement([100])] * rounds})
     said = "".join(notes(Run(targets={"a": "", "b": ""}, cases=[case])))
     assert ("shows no spread" in said) == (rounds == 1)
 
@@ -130,8 +131,9 @@ def test_a_narrow_terminal_shows_each_figure(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str], width: int
 ) -> None:
     monkeypatch.setenv("COLUMNS", str(width))
-    turns = {name: [turn([1_234_567] * 4321, 98_765)] * 2 for name in ("production", "staging")}
-    run = Run(targets=dict.fromkeys(turns, ""), cases=[Case(PUT, turns)])
+    measurements = {name: [measurement([1_234_567] * 4321, 98_765)] * 2
+                    for name in ("production", "staging")}
+    run = Run(targets=dict.fromkeys(measurements, ""), cases=[Case(PUT, measurements)])
     print_run(run)
     said = capsys.readouterr().out
     assert max(map(len, said.splitlines())) <= width
@@ -139,7 +141,7 @@ def test_a_narrow_terminal_shows_each_figure(
 
 
 def test_the_report_tells_the_break_between_rounds_from_an_outage() -> None:
-    assert render(run_of(turn([100]), turn([100]))).count("round 2") == 2
+    assert render(run_of(measurement([100]), measurement([100]))).count("round 2") == 2
 
 
 @pytest.mark.parametrize("text", ["p99", "p99<10", "p999<1s", "errors<1", "get:p99<1s", "fast"])

@@ -13,11 +13,11 @@ import pytest
 from kvnode._core.loadgen.key_set import KeySet
 from kvnode._core.loadgen.tally import Tally
 from kvnode._core.loadgen.watch_stream import WatchStream
+from kvnode.loadgen.measurement import Observer
 from kvnode.loadgen.recorder import Errors, Recorder
 from kvnode.loadgen.results import ALL
 from kvnode.loadgen.sandbox import Sandbox
 from kvnode.loadgen.target import Target
-from kvnode.loadgen.turn import Observer
 from kvnode.loadgen.workload import PROGRESS, Watchers, build_workload, read_workload
 from kvnode.proto import rpc_pb2
 from tests.support.etcd import Etcd
@@ -106,9 +106,9 @@ def test_progress_requests_are_timed_apart(node: Node, tmp_path: Path, way: str)
         "watchers": [{"progress_every": "1ms", "per_stream": 2}]})
 
     def check(server: Node | Etcd) -> None:
-        turn = load(url(server, way), workload, UntilProgress())
-        assert turn.operations[PROGRESS].count and not errors(turn)
-        assert turn.operations[ALL].count == turn.operations["put"].count
+        measurement = load(url(server, way), workload, UntilProgress())
+        assert measurement.operations[PROGRESS].count and not errors(measurement)
+        assert measurement.operations[ALL].count == measurement.operations["put"].count
 
     if needs_etcd(way):
         with Etcd(tmp_path) as etcd:

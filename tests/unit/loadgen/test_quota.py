@@ -54,8 +54,9 @@ def test_a_load_stops_before_the_quota(tmp_path: Path, way: str, value_size: int
         with pytest.raises(QuotaError):
             load(url(server), read_workload("put"))
         for _ in range(3):
-            turn = load(url(server), read_workload("bulk", value_size=value_size, duration=600))
-            assert turn.reached_quota and not errors(turn)
+            measurement = load(url(server),
+                               read_workload("bulk", value_size=value_size, duration=600))
+            assert measurement.reached_quota and not errors(measurement)
         assert 4 * MIB < client.status().db_size_in_use < 0.8 * 16 * MIB
 
 

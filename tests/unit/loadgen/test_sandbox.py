@@ -16,11 +16,11 @@ import pytest
 from hdrh.histogram import HdrHistogram
 
 from kvnode import Client
+from kvnode.loadgen.measurement import Observer
 from kvnode.loadgen.recorder import Recorder
 from kvnode.loadgen.results import ALL
 from kvnode.loadgen.sandbox import PARENT_PREFIX, Sandbox
 from kvnode.loadgen.target import Target
-from kvnode.loadgen.turn import Observer
 from kvnode.loadgen.workload import BUILT_IN, WATCH, Workload, build_workload, read_workload
 from tests.support.cluster import Cluster, EtcdCluster
 from tests.support.etcd import Etcd
@@ -51,8 +51,8 @@ def test_each_built_in_workload_is_correct_and_leaves_nothing(tmp_path: Path, wa
         with Sandbox(Target(way, [url(server, way)], 60), verify=True) as sandbox:
             for name in BUILT_IN:
                 size = {"nodes": 2000, "count": 20} if name == "kubernetes" else {"count": 1050}
-                turn = sandbox.run(read_workload(name, total=100, clients=5, **size))
-                assert (errors(turn), turn.operations[ALL].count) == (set(), 100), name
+                measurement = sandbox.run(read_workload(name, total=100, clients=5, **size))
+                assert not errors(measurement) and measurement.operations[ALL].count == 100, name
         assert [kv.value for kv in client.range("", prefix=True).kvs] == [b"stays"]
         assert client.get(f"{PARENT_PREFIX}other", revision=first)
         assert not client.leases().leases
@@ -65,10 +65,10 @@ def test_the_counts_match_the_store(node: Node, way: str) -> None:
     with Sandbox(Target(way, [url(node, way)], 60), verify=True) as sandbox:
         sandbox.prepare(workload)
         before = sandbox.revision()
-        turn = sandbox.run(workload)
-        assert sandbox.revision() - before == turn.operations[ALL].count == 200
-    assert turn.operations[WATCH].count == 13 * 200
-    assert turn.conflicts and not errors(turn)
+        measurement = sandbox.run(workload)
+        assert sandbox.revision() - before == measurement.operations[ALL].count == 200
+    assert measurement.operations[WATCH].count == 13 * 200
+    assert measurement.conflicts and not errors(measurement)
 
 
 def test_a_list_returns_each_key_once(node: Node) -> None:
@@ -78,10 +78,10 @@ def test_a_list_returns_each_key_once(node: Node) -> None:
 
 def test_the_warm_up_is_not_counted(node: Node, client: Client) -> None:
     before = client.range("any").revision
-    turn = load(url(node), read_workload("put", preload=False, total=50, warm_up=3600))
+    measurement = load(url(node), read_workload("put", preload=False, total=50, warm_up=3600))
     assert client.range("any").revision > before + 50
-    assert turn.operations[ALL].count == 0
-    assert any("ended during its warm-up" in note for note in turn.notes)
+    assert measurement.operations[ALL].count == 0
+    assert any("ended during its warm-up" in note for note in measurement.notes)
 
 
 @pytest.mark.parametrize("way", ["grpc", "native"])
@@ -114,11 +114,11 @@ def test_a_second_without_a_server_shows_in_the_percentiles(node: Node, way: str
         node.signal_processes(signal.SIGCONT, "gateway")
 
     workload = read_workload("range", preload=False, rate=200, clients=1, warm_up=0, duration=600)
-    turn = load(url(node, way), workload, Disturbance(pause, 300))
-    figures = turn.operations[ALL]
+    measurement = load(url(node, way), workload, Disturbance(pause, 300))
+    figures = measurement.operations[ALL]
     assert figures.latency(100) > 0.9
     assert figures.latency(100 - 100 * 80 / figures.count) > 0.5
-    assert turn.gaps
+    assert measurement.gaps
 
 
 class Freeze(Observer):
@@ -140,12 +140,12 @@ def test_a_freeze_at_the_end_shows_in_the_percentiles_and_charts(node: Node, cli
     """With one client, most of the delayed requests are never sent."""
     workload = read_workload(
         "range", preload=False, rate=50, clients=clients, warm_up=0, duration=4)
-    turn = load(url(node), workload, Freeze(node, 90))
-    figures = turn.operations[ALL]
+    measurement = load(url(node), workload, Freeze(node, 90))
+    figures = measurement.operations[ALL]
     assert figures.count + figures.failed == 200 and bool(figures.failed) == (clients == 1)
     assert figures.latency(90) > 1
-    assert max(point.p99 or 0 for point in turn.timeline) >= 0.98 * figures.latency(99)
-    assert sum(point.errors for point in turn.timeline) == figures.failed
+    assert max(point.p99 or 0 for point in measurement.series) >= 0.98 * figures.latency(99)
+    assert sum(point.errors for point in measurement.series) == figures.failed
 
 
 @pytest.mark.slow(seconds=10)
@@ -189,10 +189,10 @@ def test_kept_keys_serve_the_next_run(node: Node, client: Client) -> None:
     stored = client.range("/kept/", prefix=True, count_only=True).count
     with sandbox() as second:
         before = second.revision()
-        turn = second.run(records({"kind": "list"}, total=1, seed=2))
-        assert second.revision() == before and turn.operations[ALL].keys == stored == 270
+        measurement = second.run(records({"kind": "list"}, total=1, seed=2))
+        assert second.revision() == before and measurement.operations[ALL].keys == stored == 270
         swaps = second.run(records({"kind": "swap"}))
-        assert not errors(turn) and not errors(swaps) and not swaps.conflicts
+        assert not errors(measurement) and not errors(swaps) and not swaps.conflicts
     assert client.delete("/kept/", prefix=True).deleted == stored and not client.leases().leases
 
 
@@ -201,8 +201,8 @@ def test_the_generator_says_when_it_was_the_limit(node: Node) -> None:
         ctypes.PyDLL(None).usleep(500_000)
 
     workload = read_workload("range", preload=False, rate=200, warm_up=0, duration=600)
-    turn = load(url(node), workload, Disturbance(hold_the_interpreter, 100))
-    assert turn.generator_limited and "The generator was the limit" in turn.notes[0]
+    measurement = load(url(node), workload, Disturbance(hold_the_interpreter, 100))
+    assert measurement.generator_limited and "The generator was the limit" in measurement.notes[0]
 
 
 @pytest.mark.slow(seconds=10)
@@ -214,24 +214,24 @@ def test_the_load_goes_on_when_the_leader_dies(tmp_path: Path, way: str) -> None
         cluster.start()
         leader = cluster.leader()
         urls = ",".join(url(member, way) for member in cluster.nodes)
-        turn = load(urls, workload, Disturbance(leader.kill, 1000))
+        measurement = load(urls, workload, Disturbance(leader.kill, 1000))
         with Client(urls, timeout=60) as client:
             assert not client.range("", prefix=True).kvs
     finally:
         cluster.kill()
-    puts = turn.operations[ALL]
+    puts = measurement.operations[ALL]
     assert puts.count + puts.failed == 600 and puts.count >= 300
-    assert turn.operations[WATCH].count >= 3 * puts.count and not turn.is_wrong
-    assert any(f"{url(leader, way)} were lost" in note for note in turn.notes)
+    assert measurement.operations[WATCH].count >= 3 * puts.count and not measurement.is_wrong
+    assert any(f"{url(leader, way)} were lost" in note for note in measurement.notes)
 
 
 @pytest.mark.parametrize("allowed", [False, True])
 def test_only_the_flag_allows_a_compaction(node: Node, client: Client, allowed: bool) -> None:
     first = client.put("history", "old").revision
     workload = read_workload("put", count=10, rate=100, total=20, compact_interval=0.25)
-    turn = load(url(node), workload, compact=allowed)
+    measurement = load(url(node), workload, compact=allowed)
     if allowed:
-        assert turn.operations["compact"].count == 1
+        assert measurement.operations["compact"].count == 1
     else:
         assert client.get("history", revision=first)
 
@@ -246,8 +246,8 @@ def test_the_run_survives_a_failure_while_it_loads_the_keys(node: Node) -> None:
 
     with lying_proxy(node.address, "Txn", fail_once) as proxy, Sandbox(
             Target("test", [proxy]), verify=True) as sandbox:
-        turn = sandbox.run(read_workload("range", count=300, total=20))
-    assert not failures and not errors(turn) and turn.operations[ALL].keys == 20
+        measurement = sandbox.run(read_workload("range", count=300, total=20))
+    assert not failures and not errors(measurement) and measurement.operations[ALL].keys == 20
 
 
 def test_a_scan_may_start_at_a_deleted_key(node: Node) -> None:
@@ -273,11 +273,11 @@ def test_requests_and_watches_leave_a_frozen_member(tmp_path: Path, way: str) ->
             lambda: cluster.nodes[2].signal_processes(signal.SIGSTOP, "gateway"), 1000)
         target = Target(way, [url(member, way) for member in cluster.nodes])
         with Sandbox(target, freeze, verify=True) as sandbox:
-            turn = sandbox.run(workload)
+            measurement = sandbox.run(workload)
     finally:
         cluster.kill()
-    assert errors(turn) == {"timed out"}
-    assert turn.operations[WATCH].count >= 3 * turn.operations[ALL].count
+    assert errors(measurement) == {"timed out"}
+    assert measurement.operations[WATCH].count >= 3 * measurement.operations[ALL].count
 
 
 @pytest.mark.slow

@@ -224,9 +224,9 @@ def test_verification_catches_a_lie(node: Node, name: str) -> None:
     ) as proxy, Sandbox(Target("test", [proxy], 60), verify=True, compact=True) as sandbox:
         sandbox.prepare(small := workload(lie.operations))
         lying.append(True)
-        turn = sandbox.run(small)
+        measurement = sandbox.run(small)
         lying.clear()
-    assert f"wrong: {lie.complaint}" in errors(turn) and turn.is_wrong
+    assert f"wrong: {lie.complaint}" in errors(measurement) and measurement.is_wrong
 
 
 @pytest.mark.slow(seconds=10)
@@ -235,8 +235,8 @@ def test_verification_catches_a_renewal_that_was_not_executed(node: Node) -> Non
         return rpc_pb2.LeaseKeepAliveResponse(ID=request.ID, TTL=LEASE_SECONDS)
 
     with lying_proxy(node.address, "LeaseKeepAlive", intercept=pretend) as proxy:
-        turn = load(proxy, workload("keep-alive", rate=8))
-    assert errors(turn) == {"wrong: a renewal did not extend its lease"}
+        measurement = load(proxy, workload("keep-alive", rate=8))
+    assert errors(measurement) == {"wrong: a renewal did not extend its lease"}
 
 
 @pytest.mark.slow(seconds=10)
@@ -251,8 +251,8 @@ def test_verification_catches_two_swaps_of_one_revision(node: Node) -> None:
             seen.add(compare.mod_revision)
 
     with lying_proxy(node.address, "Txn", intercept=race) as proxy:
-        turn = load(proxy, read_workload("txn", count=1, clients=8, total=50))
-    assert turn.operations["txn"].errors[f"wrong: {FALSE_COMPARISON}"] > 2
+        measurement = load(proxy, read_workload("txn", count=1, clients=8, total=50))
+    assert measurement.operations["txn"].errors[f"wrong: {FALSE_COMPARISON}"] > 2
 
 
 def test_an_event_may_lack_a_previous_value_that_was_compacted(node: Node, client: Client) -> None:

@@ -13,7 +13,7 @@ import pytest
 
 from kvnode.base.errors import ConfigError
 from kvnode.loadgen.plans import plans
-from kvnode.loadgen.workload import Keys, Operation, Watchers, Workload, read_workload
+from kvnode.loadgen.workload import KeyShape, Operation, Watchers, Workload, read_workload
 from tests.support.paths import ROOT
 
 KEYS = "keys: {a: {}}\n"
@@ -70,7 +70,7 @@ def test_the_page_has_a_valid_example_and_every_field(tmp_path: Path) -> None:
     text = PAGE.read_text()
     (tmp_path / "shop.yaml").write_text(re.findall(r"(?s)```yaml\n(.*?)```", text)[0])
     assert read_workload(str(tmp_path / "shop.yaml")).watchers
-    assert not [field for kind in (Workload, Keys, Operation, Watchers)
+    assert not [field for kind in (Workload, KeyShape, Operation, Watchers)
                 for field in kind.__struct_fields__ if f"`{field}`" not in text]
 
 

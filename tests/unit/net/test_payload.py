@@ -20,7 +20,7 @@ PAYLOADS = [kind for module in (frames, peer_frames, copying) for kind in vars(m
             if isinstance(kind, type) and kind in Payload.__subclasses__()]
 
 
-@pytest.mark.parametrize("kind", [*PAYLOADS, frames.Marks, peer_frames.Report])
+@pytest.mark.parametrize("kind", [*PAYLOADS, frames.StateHashes, peer_frames.Report])
 def test_any_bytes_are_decoded_or_refused(kind: type[Payload]) -> None:
     with pytest.raises(DecodeError):
         kind.decode(b"\1")

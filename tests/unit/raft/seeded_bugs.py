@@ -163,7 +163,7 @@ def stale_write_acknowledged(patch: Patch) -> None:
         log.handed = min(log.handed, last)
         log.persisted = min(log.persisted, last)
 
-    patch.setattr(RaftLog, "lower_marks", lower)
+    patch.setattr(RaftLog, "lower_pending_writes", lower)
 
 
 def configuration_lost_on_restart(patch: Patch) -> None:

@@ -24,7 +24,7 @@ def ticks_without_leader(size: int, seed: int) -> int:
     cluster.crash(old, 0)
     unaware = {member.id for member in others}
     for ticks in range(100):
-        # Connections take turns at random, but each keeps the order of its messages.
+        # Connections are picked at random, but each keeps the order of its messages.
         while cluster.network or unaware:
             links: set[tuple[MemberID, MemberID]] = {(m.sender, m.to) for m in cluster.network}
             sender, to = random.choice(sorted(links | {(old.id, member) for member in unaware}))

@@ -30,7 +30,7 @@ from tests.support.state_machine import LONG, LogMaker, Pair, run
 
 KEYS, WORK_MAX, LEASE = 6000, 5000, 7
 ALL_KEYS = Compare(b"a/", target=0, result=3, number=9, end=b"a0")
-MARK = Put(b"mark")
+WRITE = Put(b"mark")
 
 
 def filled(work_max: int) -> Machine:
@@ -48,16 +48,16 @@ def machine() -> Machine:
 
 
 @pytest.mark.parametrize("txn", [
-    Txn((ALL_KEYS,) * 2, (MARK,)),
-    Txn((), (MARK, Txn((ALL_KEYS,)), Txn((ALL_KEYS,)))),
-    Txn((), (MARK, *[Range(b"a/", b"a0", count_only=True)] * 2)),
-    Txn((), (MARK, *[Range(b"a/", b"a/0100", revision=1)] * 2)),
+    Txn((ALL_KEYS,) * 2, (WRITE,)),
+    Txn((), (WRITE, Txn((ALL_KEYS,)), Txn((ALL_KEYS,)))),
+    Txn((), (WRITE, *[Range(b"a/", b"a0", count_only=True)] * 2)),
+    Txn((), (WRITE, *[Range(b"a/", b"a/0100", revision=1)] * 2)),
     Txn((), (Delete(b"a/", b"a0"),) * 2),
-    Txn((Compare(b"big", target=3, result=3),) * 10, (MARK,)),
-    Txn((), (MARK, *[Range(b"big")] * 10)),
+    Txn((Compare(b"big", target=3, result=3),) * 10, (WRITE,)),
+    Txn((), (WRITE, *[Range(b"big")] * 10)),
     Txn((), (Put(b"new", bytes(100_000)), *[Range(b"new")] * 10)),
-    Txn((), (MARK, Range(b"a/", b"a/0100", target=4, limit=1))),
-    Txn((), (MARK, Range(b"a/", b"a/0100", revision=1, count_only=True))),
+    Txn((), (WRITE, Range(b"a/", b"a/0100", target=4, limit=1))),
+    Txn((), (WRITE, Range(b"a/", b"a/0100", revision=1, count_only=True))),
     Txn((), tuple(Put(LONG * 20 + b"%d" % n) for n in range(90))),
 ], ids=["compares", "nested", "counts", "history", "deletes", "values", "gets", "own put",
         "one sort", "one old range", "long keys"])
@@ -70,8 +70,8 @@ def test_too_much_work_is_refused_without_effect(machine: Machine, txn: Txn) -> 
 
 @pytest.mark.parametrize("large", [
     Delete(b"\0", b"\0", prev_kv=True),
-    Txn((), (MARK, Delete(b"a/", b"a0"))),
-    Txn((ALL_KEYS,), (MARK,)),
+    Txn((), (WRITE, Delete(b"a/", b"a0"))),
+    Txn((ALL_KEYS,), (WRITE,)),
     LeaseRevoke(LEASE),
 ])
 def test_one_operation_may_cover_all_keys(machine: Machine, large: Request) -> None:
@@ -81,7 +81,7 @@ def test_one_operation_may_cover_all_keys(machine: Machine, large: Request) -> N
 
 
 def test_a_batch_refuses_its_remaining_items(machine: Machine) -> None:
-    heavy, light = Txn((ALL_KEYS,), (MARK,)), Txn((), (MARK,))
+    heavy, light = Txn((ALL_KEYS,), (WRITE,)), Txn((), (WRITE,))
     batch = PutBatch((heavy, light, heavy, light), Kind.TXN_BATCH)
     response = BatchResponse.FromString(run(machine, batch)[1])
     assert response.applied == 2
@@ -91,7 +91,7 @@ def test_a_batch_refuses_its_remaining_items(machine: Machine) -> None:
 
 def test_a_batch_without_writes_gets_less(machine: Machine) -> None:
     reads = (Txn((Compare(b"k", 0, 0),)),) * 100
-    for last, applied in ((Txn(), 20), (Txn((), (), (MARK,)), 101)):
+    for last, applied in ((Txn(), 20), (Txn((), (), (WRITE,)), 101)):
         _, body = run(machine, PutBatch((*reads, last), Kind.TXN_BATCH))
         assert BatchResponse.FromString(body).applied == applied
 
@@ -111,7 +111,7 @@ def test_validation_has_a_bound_too(machine: Machine) -> None:
         nested = Txn((), (nested,))
     items = sub(1, b"") * (VALIDATION_STEPS_MAX + 1)
     for request in (
-        Txn((), (MARK,), (nested,)), Poison(Kind.TXN_BATCH, items), Poison(Kind.PUT_BATCH, items),
+        Txn((), (WRITE,), (nested,)), Poison(Kind.TXN_BATCH, items), Poison(Kind.PUT_BATCH, items),
         Poison(Kind.PUBLISH, sub(4, b"") * (VALIDATION_STEPS_MAX + 1)),
         Poison(Kind.TXN_BATCH, sub(9, bytes(WRITELESS_BYTES_MAX))),
     ):
@@ -119,7 +119,7 @@ def test_validation_has_a_bound_too(machine: Machine) -> None:
 
 
 def test_deleted_keys_count_until_they_are_compacted(machine: Machine) -> None:
-    txn = Txn((ALL_KEYS,) * 2, (MARK,))
+    txn = Txn((ALL_KEYS,) * 2, (WRITE,))
     run(machine, Delete(b"a/", b"a0"))
     assert run(machine, txn)[0] == Code.TOO_MUCH_WORK
     run(machine, Compact(machine.revision))

@@ -1,4 +1,4 @@
-"""Tests the quarantine mark, repair from a snapshot, and the related frames."""
+"""Tests the quarantine file, repair from a snapshot, and the related frames."""
 
 from __future__ import annotations
 
@@ -28,7 +28,13 @@ from kvnode.server.supervisor import Child, Supervisor
 from kvnode.storage.files import DiskFullError
 from kvnode.storage.flushed import APPLIED, read_flushed, seal
 from kvnode.storage.layout import INCOMING, RECEIVED, current_generation, folder_of, generations
-from kvnode.storage.quarantine import MARK, prepare_repair, read_mark, repair, write_mark
+from kvnode.storage.quarantine import (
+    QUARANTINE_FILE,
+    prepare_repair,
+    read_quarantine,
+    repair,
+    write_quarantine,
+)
 from kvnode.storage.snapshot.file_format import generation_name
 from kvnode.storage.store import map_bytes, open_for_write
 from kvnode.storage.table_registry import TableRegistry
@@ -60,15 +66,15 @@ def receive(root: Path, index: int, term: int) -> Path:
     return folder
 
 
-def test_mark_persists_until_the_database_is_replaced(root: Path) -> None:
-    assert read_mark(root) is None
-    write_mark(root, 7, "two\nlines", b"\x00table")
-    assert read_mark(root) == (1, 7, "two lines", b"\x00table")
+def test_quarantine_file_persists_until_the_database_is_replaced(root: Path) -> None:
+    assert read_quarantine(root) is None
+    write_quarantine(root, 7, "two\nlines", b"\x00table")
+    assert read_quarantine(root) == (1, 7, "two lines", b"\x00table")
     receive(root, 9, 2)
-    mark = read_mark(root)
-    assert mark is not None
+    quarantine_file = read_quarantine(root)
+    assert quarantine_file is not None
     assert repair(root, 9, 2) == 2
-    assert read_mark(root) is None and not (root / MARK).exists()
+    assert read_quarantine(root) is None and not (root / QUARANTINE_FILE).exists()
     opened = open_for_write(root, quota_bytes=QUOTA)
     saved = read_flushed(opened.folder)
     assert (opened.generation, saved.index, saved.term) == (2, 9, 2)
@@ -76,33 +82,34 @@ def test_mark_persists_until_the_database_is_replaced(root: Path) -> None:
     assert generations(root) == [2], "the corrupt generation must be removed after the switch"
 
 
-def test_mark_of_a_replaced_generation_is_discarded(root: Path) -> None:
-    write_mark(root, 7, "why")
-    kept = (root / MARK).read_bytes()
+def test_quarantine_file_of_a_replaced_generation_is_discarded(root: Path) -> None:
+    write_quarantine(root, 7, "why")
+    kept = (root / QUARANTINE_FILE).read_bytes()
     receive(root, 9, 2)
-    mark = read_mark(root)
-    assert mark is not None
+    quarantine_file = read_quarantine(root)
+    assert quarantine_file is not None
     repair(root, 9, 2)
-    (root / MARK).write_bytes(kept)     # simulate a crash before the mark was removed
-    assert read_mark(root) is None and not (root / MARK).exists()
+    (root / QUARANTINE_FILE).write_bytes(kept)     # simulate a crash before its removal
+    assert read_quarantine(root) is None and not (root / QUARANTINE_FILE).exists()
 
 
-def test_unreadable_mark_still_quarantines(root: Path) -> None:
-    (root / MARK).write_bytes(b"\xff\xfe")
-    mark = read_mark(root)
-    assert mark is not None and mark.generation == 1 and "damaged" in mark.why
+def test_unreadable_quarantine_file_still_quarantines(root: Path) -> None:
+    (root / QUARANTINE_FILE).write_bytes(b"\xff\xfe")
+    quarantine_file = read_quarantine(root)
+    assert quarantine_file is not None
+    assert quarantine_file.generation == 1 and "damaged" in quarantine_file.why
 
 
 def test_a_crash_between_the_renames_puts_the_snapshot_back(root: Path) -> None:
-    write_mark(root, 7, "why")
-    mark = read_mark(root)
-    assert mark is not None
+    write_quarantine(root, 7, "why")
+    quarantine_file = read_quarantine(root)
+    assert quarantine_file is not None
     folder = receive(root, 9, 2)
     os.rename(folder, folder_of(root, 2))
     folder_of(root, 3).mkdir()          # an unfinished build
     registry = TableRegistry()
     LayeredStore(MemStore(), registry, 2, 1 << 20)      # of an interrupted defragmentation
-    prepare_repair(root, mark, registry).close()
+    prepare_repair(root, quarantine_file, registry).close()
     with registry.files(2) as tables:
         assert not tables, "the snapshot must not inherit them"
     assert folder.exists() and generations(root) == [1] and current_generation(root) == 1
@@ -110,16 +117,16 @@ def test_a_crash_between_the_renames_puts_the_snapshot_back(root: Path) -> None:
 
 
 def test_repair_fails_without_a_complete_snapshot(root: Path) -> None:
-    write_mark(root, 7, "why")
-    mark = read_mark(root)
-    assert mark is not None
+    write_quarantine(root, 7, "why")
+    quarantine_file = read_quarantine(root)
+    assert quarantine_file is not None
     with pytest.raises(CorruptionError):
         repair(root, 9, 2)
     folder = receive(root, 9, 2)
     (folder / "flushed").unlink()
     with pytest.raises(CorruptionError):
         repair(root, 9, 2)
-    assert read_mark(root) == mark and read_flushed(folder_of(root, 1)) is not None
+    assert read_quarantine(root) == quarantine_file and read_flushed(folder_of(root, 1)) is not None
 
 
 @pytest.fixture
@@ -148,8 +155,8 @@ enter(Outside(start), "why", b"table")
 
 
 @pytest.mark.parametrize("writable", [True, False])
-def test_applier_waits_until_its_mark_is_durable(tmp_path: Path, writable: bool) -> None:
-    """Without the mark, the next applier would serve corrupt data. SIGTERM still stops it."""
+def test_applier_waits_until_its_quarantine_file_is_durable(tmp_path: Path, writable: bool) -> None:
+    """Without the file, the next applier would serve corrupt data. SIGTERM still stops it."""
     fd = memfd_create("counters")
     counters = SharedCounters(f"fd:{fd}", create=True)
     state = Path(Layout(str(tmp_path), "").state)
@@ -170,31 +177,31 @@ def test_applier_waits_until_its_mark_is_durable(tmp_path: Path, writable: bool)
             applier.kill()
     os.close(fd)
     if writable:
-        assert read_mark(state) == (0, 0, "why", b"table")
+        assert read_quarantine(state) == (0, 0, "why", b"table")
 
 
-def test_quarantine_continues_without_a_mark(root: Path, start: Start) -> None:
-    """The applier died before writing the mark, so the corrupt database is still current."""
+def test_quarantine_continues_without_a_quarantine_file(root: Path, start: Start) -> None:
+    """The applier died before writing the file, so the corrupt database is still current."""
     counters = SharedCounters(start.layout.counters)
     check(Outside(start))
     counters.set(QUARANTINE, 1)
     with pytest.raises(SystemExit):
         check(Outside(start))
-    mark = read_mark(root)
-    assert mark is not None and counters.get(QUARANTINE)
+    quarantine_file = read_quarantine(root)
+    assert quarantine_file is not None and counters.get(QUARANTINE)
     receive(root, 9, 2)
     repair(root, 9, 2)
     check(Outside(start))
     assert not counters.get(QUARANTINE)
 
 
-def test_supervisor_leaves_the_mark_to_the_applier_if_the_disk_is_full(
+def test_supervisor_leaves_the_quarantine_file_to_the_applier_if_the_disk_is_full(
     start: Start, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def full(*_: object) -> None:
         raise DiskFullError("no room")
 
-    monkeypatch.setattr("kvnode.server.supervisor.write_mark", full)
+    monkeypatch.setattr("kvnode.server.supervisor.write_quarantine", full)
     node = object.__new__(Supervisor)
     node.layout, node.children = start.layout, []
     node.counters = SharedCounters(start.layout.counters)
@@ -203,13 +210,14 @@ def test_supervisor_leaves_the_mark_to_the_applier_if_the_disk_is_full(
     assert node.counters.get(QUARANTINE)
 
 
-def test_mark_and_report_frames_round_trip() -> None:
-    marks = {index: index * 77 for index in (1, 32, 1 << 40)}
-    assert frames.Marks.decode(frames.Marks([5, 6], marks).encode()) == ([5, 6], marks)
-    assert frames.Marks.decode(frames.Marks([], {}).encode()) == ([], {})
+def test_hash_and_report_frames_round_trip() -> None:
+    hashes = {index: index * 77 for index in (1, 32, 1 << 40)}
+    encoded = frames.StateHashes([5, 6], hashes).encode()
+    assert frames.StateHashes.decode(encoded) == ([5, 6], hashes)
+    assert frames.StateHashes.decode(frames.StateHashes([], {}).encode()) == ([], {})
     hello = frames.Hello(frames.Role.APPLIER, 1, 2, 3, 4, frames.QUARANTINED)
     assert frames.Hello.decode(hello.encode()) == hello
-    for report in (peer_frames.Report(True, 9, {}), peer_frames.Report(False, 0, marks)):
+    for report in (peer_frames.Report(True, 9, {}), peer_frames.Report(False, 0, hashes)):
         assert peer_frames.Report.decode(report.encode()) == report
     verdict = peer_frames.Verdict(1, 2, 3)
     assert peer_frames.Verdict.decode(verdict.encode()) == verdict
@@ -226,4 +234,4 @@ def test_malformed_peer_frames_raise_only_decode_error() -> None:
             with contextlib.suppress(DecodeError):
                 decode(bytes(data))
     with pytest.raises(DecodeError):
-        peer_frames.Report.decode(whole + bytes(16 * peer_frames.MARKS_MAX))
+        peer_frames.Report.decode(whole + bytes(16 * peer_frames.HASHES_MAX))

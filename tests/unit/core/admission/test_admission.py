@@ -1,4 +1,4 @@
-"""Every request passes the gate, which checks its user. The log records that user."""
+"""Every request passes admission, which checks its user. The log records that user."""
 
 from __future__ import annotations
 
@@ -82,7 +82,7 @@ GUARDED = sorted(path for path in RPCS if NEEDS[path] not in (Need.NOTHING, Need
 
 
 @pytest.mark.usefixtures("users")
-def test_the_gate_rejects_missing_and_invalid_tokens(gateway: Gateway, applier: Applier) -> None:
+def test_admission_rejects_missing_and_invalid_tokens(gateway: Gateway, applier: Applier) -> None:
     who = ({}, {"token": "x"})
     watches = [Call(gateway, WATCH, b"\x0a\x03\x0a\x01k", data) for data in who]
     calls = {path: [Call(gateway, path, b"", data) for data in who]
@@ -137,7 +137,7 @@ RPC_OF = {kind: row.rpc for kind, row in REQUESTS.items() if row.rpc}
 
 
 @pytest.mark.usefixtures("users")
-def test_every_native_request_passes_the_gate(native: Native, applier: Applier) -> None:
+def test_every_native_request_passes_admission(native: Native, applier: Applier) -> None:
     # A watch is rejected in a watch response, which tests/node/test_users.py checks.
     guarded = [kind for kind, rpc in RPC_OF.items()
                if NEEDS[rpc] not in (Need.NOTHING, Need.TOKEN, Need.WATCH)]
@@ -192,8 +192,8 @@ def test_the_log_records_the_user_of_each_request(gateway: Gateway, applier: App
 
 
 @pytest.mark.usefixtures("users")
-def test_each_refusal_has_a_barrier_of_its_own(gateway: Gateway, applier: Applier) -> None:
-    """A token may be issued while the barrier of an earlier call is in flight."""
+def test_each_refusal_has_a_read_index_of_its_own(gateway: Gateway, applier: Applier) -> None:
+    """A token may be issued while the read index of an earlier call is in flight."""
     parked: list[tuple[int, int]] = []
     gateway.http2.on_parked = lambda *call: parked.append(call)
     put = pb.PutRequest(key=b"k").SerializeToString()

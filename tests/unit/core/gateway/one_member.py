@@ -113,7 +113,7 @@ class OneMember:
         if self.reads.reads_serializable:
             self.reads.serve_serializable(self.reader)
         if self.reads.reads_queued:
-            self.reads.start_barrier()
+            self.reads.start_read_index()
             self.reads.serve_waiting(self.reader)
         if self.reads.long_reads:
             more = self.reads.step_long(self.reader)

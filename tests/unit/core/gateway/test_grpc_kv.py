@@ -351,7 +351,7 @@ def test_a_buffered_response_has_a_size_limit() -> None:
     assert answers[2] == (Code.REQUEST_TOO_LARGE, expected)
 
 
-def test_many_long_reads_take_turns() -> None:
+def test_many_long_reads_are_interleaved() -> None:
     member = filled(9000)
     request = rpcpb.RangeRequest(key=b"k", range_end=b"l").SerializeToString()
     calls = [member.start("KV/Range", request) for _ in range(20)]

@@ -1,4 +1,4 @@
-"""A gateway serves read-only Txns in slices, and lets expensive writes take turns."""
+"""A gateway serves read-only Txns in slices, and queues expensive writes."""
 
 from __future__ import annotations
 
@@ -103,7 +103,7 @@ def test_a_large_response_is_never_held_whole() -> None:
     assert len(call.messages[0]) > 20_000_000
 
 
-def test_writes_with_many_ranges_take_turns_and_puts_pass_them() -> None:
+def test_writes_with_many_ranges_are_queued_and_puts_pass_them() -> None:
     member = filled(10)
     heavy = Txn((), (Put(b"k"), *[COUNT] * OPEN_SCANS_MAX)).encode()
     calls = [member.start("KV/Txn", heavy) for _ in range(3)]

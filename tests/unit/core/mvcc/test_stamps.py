@@ -14,8 +14,8 @@ import pytest
 from kvnode._core.codec.envelope import build_batch, merge
 from kvnode._core.etcd_files.bolt_writer import build
 from kvnode._core.etcd_files.exporter import Exporter
+from kvnode._core.mvcc.eras import RevisionFinder
 from kvnode._core.mvcc.ranges import RangeReader
-from kvnode._core.mvcc.timeline import RevisionFinder
 from kvnode._core.state.fsck import Checker
 from kvnode._core.state.machine import Machine
 from kvnode._core.storage.lmdb_store import LmdbStore

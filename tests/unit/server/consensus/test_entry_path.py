@@ -43,7 +43,7 @@ from kvnode.net.frames import (
     LeaseAnswer,
     LeaseChanges,
     LeaseQuery,
-    ReadBarrier,
+    ReadIndex,
     Role,
 )
 from kvnode.net.peer_frames import incarnation_of
@@ -338,9 +338,9 @@ def test_a_keep_alive_waits_for_a_grant_that_only_a_follower_has_applied(members
     members.until(lambda: follower.tags == [1, 2])
     lease, ttl, granted = 7, 60, 1
     send(Frame.KEEP_ALIVE, LeaseQuery(1, struct.pack("<q", lease)).encode())
-    for number in (1, 2):   # the second barrier's quorum round follows that of the keep-alive
-        send(Frame.READ_BARRIER, ReadBarrier(number).encode())
-        members.until(lambda: leader.responses.pop(Frame.BARRIER_OK, None) is not None)
+    for number in (1, 2):   # the second read index's quorum round follows that of the keep-alive
+        send(Frame.READ_INDEX, ReadIndex(number).encode())
+        members.until(lambda: leader.responses.pop(Frame.READ_INDEX_OK, None) is not None)
     row = struct.pack("<QQqqQ", follower.applied, lease, ttl, 0, granted)
     send(Frame.LEASES, LeaseChanges(follower.applied, 0, row).encode())
     leader.counters.set(LEASES, follower.applied)

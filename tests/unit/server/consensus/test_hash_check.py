@@ -39,8 +39,8 @@ def test_a_third_member_breaks_a_tie() -> None:
 
 
 def test_learners_are_checked_but_do_not_vote() -> None:
-    marks = {1: {5: 1}, 2: {5: 1}, 3: {5: 1}, 8: {5: 9}, 9: {5: 9}}
-    assert set(compare(marks, VOTERS).wrong) == {8, 9}
+    hashes = {1: {5: 1}, 2: {5: 1}, 3: {5: 1}, 8: {5: 9}, 9: {5: 9}}
+    assert set(compare(hashes, VOTERS).wrong) == {8, 9}
     found = compare({1: {5: 1}, 8: {5: 9}, 9: {5: 9}}, VOTERS)
     assert not found.wrong and found.split == (1, 8, 9)
 
@@ -55,15 +55,15 @@ def test_diverged_members_are_found_in_random_histories() -> None:
         corrupt = set(rng.sample(voters, rng.randrange(count // 2 + 1)))
         end = rng.randrange(100, 50_000)
         diverged_at = rng.randrange(1, end - 64)
-        marks = {}
+        hashes = {}
         for member in voters:
             at = end - rng.randrange(40)
             known = {i for s in (0, 5, 10, 15) for i in
                      [(at >> s << s) - (n << s) for n in range(32)] if i > 0}
-            marks[member] = {
+            hashes[member] = {
                 i: hash((i, member if member in corrupt and i >= diverged_at else 0)) for i in known
             }
-        found = compare(marks, voters)
+        found = compare(hashes, voters)
         assert set(found.wrong) == corrupt and not found.split
         accused += len(corrupt)
     assert accused > 100

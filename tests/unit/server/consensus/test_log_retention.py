@@ -76,7 +76,7 @@ def test_the_log_is_kept_for_a_lagging_member_up_to_a_limit(
 ) -> None:
     retention = Retention(monkeypatch)
     retention.log.tail_bytes = KEPT // 16      # kept even if no member needs it
-    retention.log.mark_bytes = KEPT // 128
+    retention.log.step_bytes = KEPT // 128
     for _ in range(100):
         retention.append(1000)
     assert retention.kept() < 100
@@ -88,7 +88,7 @@ def test_the_log_is_kept_for_a_lagging_member_up_to_a_limit(
         assert retention.log.keep_from(100) == 10
     for _ in range(3000):
         retention.append(1000)
-    most = (KEPT + 2 * retention.log.mark_bytes) // 1000
+    most = (KEPT + 2 * retention.log.step_bytes) // 1000
     print(f"\nkept for {behind}: {retention.kept()} entries of 1,000 bytes, bound {most}")
     assert KEPT // 1000 - 20 <= retention.kept() <= most
 

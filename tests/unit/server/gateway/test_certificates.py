@@ -47,7 +47,7 @@ def channel(port: int, trusted: Authority, own: Certificate) -> grpc.Channel:
 
 
 @pytest.mark.parametrize("flags", [["--client-cert-auth"], []])
-def test_the_gate_receives_the_common_name(ca: Authority, flags: list[str]) -> None:
+def test_admission_receives_the_common_name(ca: Authority, flags: list[str]) -> None:
     running = Running(certificates(ca, ca.server(), *flags))
     names: set[bytes] = set()
 

@@ -84,7 +84,7 @@ def test_ports_open_during_quarantine_and_accept_writes_after_it(
     """A gateway that starts in quarantine opens its session once the new database is ready."""
     applier = Applier(gateway, store)
     served = []
-    gateway.turns.on_serving.append(lambda: served.append(gateway.gate.session_ready))
+    gateway.turns.on_serving.append(lambda: served.append(gateway.availability.session_ready))
     gateway.counters.set(QUARANTINE, 1)
     gateway.open_session()
     gateway.pump()
@@ -104,7 +104,7 @@ def test_ports_open_during_quarantine_and_accept_writes_after_it(
     gateway.pump()
     assert late.ended == (Grpc.UNAVAILABLE, REFUSAL) and len(gateway.proposals.open) == 1
     applier.turn()
-    assert gateway.gate.session_ready and served == [False]
+    assert gateway.availability.session_ready and served == [False]
     accepted = Call(gateway, "/etcdserverpb.KV/Put", put)
     applier.turn()
     assert accepted.ended == (0, "")
@@ -114,7 +114,7 @@ def test_ports_open_during_quarantine_and_accept_writes_after_it(
 def test_a_learner_serves_only_internal_reads(gateway: Gateway) -> None:
     """As in etcd, /health and /readyz can read internally while client reads are refused."""
     gateway.cluster.is_learner = True
-    gateway.gate.update()
+    gateway.availability.update()
     request = rpcpb.RangeRequest(key=b"k").SerializeToString()
     codes: list[int] = []
     gateway.requests.read(request, lambda code, _: codes.append(code))

@@ -22,7 +22,7 @@ class Follower:
         self.numbers = itertools.count(1)
         self.proposer: Any = SimpleNamespace(
             own_open_count=0, give_up=lambda *_: None,
-            take_marker=lambda: (next(self.numbers), b"marker"))
+            take_empty=lambda: (next(self.numbers), b"empty"))
         consensus: Any = SimpleNamespace(send=lambda _, batch: self.sent.append((self.now, batch)))
         cluster: Any = SimpleNamespace(
             several=True, timeout=7.0, reported_leader=2, leader=lambda: 2,
@@ -55,8 +55,8 @@ def test_lost_proposal_is_resent_with_bounded_backoff() -> None:
     follower.propose(b"lost")
     for _ in range(HOUR):
         follower.wait(1)
-        if follower.proposals.marker:
-            follower.finish(follower.proposals.marker)
+        if follower.proposals.empty_number:
+            follower.finish(follower.proposals.empty_number)
     sent = follower.times_of(b"lost")
     pauses = [b - a for a, b in itertools.pairwise([*sent, HOUR])]
     assert pauses[0] <= 3 and max(pauses) <= REPEAT_SECONDS_MAX + 1
@@ -66,11 +66,11 @@ def test_slow_proposal_is_sent_once(caplog: pytest.LogCaptureFixture) -> None:
     follower = Follower()
     slow = follower.propose(b"slow")
     follower.wait(100)
-    follower.propose(b"after the marker")
-    follower.finish(slow, follower.proposals.marker)
-    assert follower.times_of(b"slow") == [0] and follower.times_of(b"after the marker") == [100]
-    markers = follower.times_of(b"marker")      # they may be lost too
-    assert max(b - a for a, b in itertools.pairwise([*markers, 100])) <= REPEAT_SECONDS_MAX + 1
+    follower.propose(b"later")
+    follower.finish(slow, follower.proposals.empty_number)
+    assert follower.times_of(b"slow") == [0] and follower.times_of(b"later") == [100]
+    times = follower.times_of(b"empty")      # they may be lost too
+    assert max(b - a for a, b in itertools.pairwise([*times, 100])) <= REPEAT_SECONDS_MAX + 1
     assert "slow link" in caplog.text and "disk" not in caplog.text
 
 
@@ -79,5 +79,5 @@ def test_a_leader_that_is_back_gets_only_what_it_has_missed() -> None:
     slow = follower.propose(b"slow")
     follower.propose(b"lost")
     follower.proposals.on_leader(is_new=False)
-    follower.finish(slow, follower.proposals.marker)
-    assert [batch for _, batch in follower.sent] == [b"slow", b"lost", b"marker", b"lost"]
+    follower.finish(slow, follower.proposals.empty_number)
+    assert [batch for _, batch in follower.sent] == [b"slow", b"lost", b"empty", b"lost"]

@@ -24,7 +24,7 @@ from kvnode.base.codes import USER_INVALID, USER_OLD, USER_UNKNOWN, Code
 from kvnode.base.errors import ConfigError
 from kvnode.proto import auth_pb2 as authpb
 from kvnode.proto import kvnodepb_pb2 as kvnodepb
-from kvnode.server.gateway.jwt_tokens import METHODS, Keys, SignedTokens, parse_options
+from kvnode.server.gateway.jwt_tokens import METHODS, JwtKeys, SignedTokens, parse_options
 from kvnode.server.gateway.login_queue import Attempt
 from kvnode.server.gateway.passwords import Passwords
 from kvnode.server.gateway.tokens import SimpleTokens, digest
@@ -156,7 +156,7 @@ def test_every_form_of_a_key_that_etcd_reads(tmp_path: Path, method: str) -> Non
                 file.write_bytes(data)
                 alone = tokens({"sign-method": method, option: str(file)})
                 assert alone.login_of(token).user == 5
-                Keys(options)
+                JwtKeys(options)
 
 
 @pytest.mark.parametrize("method", ["HS256", "HS512"])
@@ -178,7 +178,7 @@ def test_bad_keys(tmp_path: Path) -> None:
         one | {"priv-key": one["pub-key"]}, one | {"pub-key": one["priv-key"]},
     ):
         with pytest.raises(ConfigError, match="--auth-token"):
-            Keys(options)
+            JwtKeys(options)
 
 
 # --- simple tokens --------------------------------------------------------------------------------

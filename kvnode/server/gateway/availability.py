@@ -15,7 +15,7 @@ from kvnode.server.gateway.cluster import Cluster
 
 
 @dataclass
-class Gate:
+class Availability:
     counters: SharedCounters
     cluster: Cluster
     proposer: Proposer

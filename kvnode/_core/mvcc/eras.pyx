@@ -1,6 +1,6 @@
 """Gives each revision its time, and finds the revision of a time.
 
-The leader writes its clock into each entry, and the writer asks `timeline_next` for the revision's
+The leader writes its clock into each entry, and the writer asks `eras_next` for the revision's
 time. If the clock has stepped back by at most a minute, the time stands still until the clock has
 caught up. After a larger step the time follows the clock, and a new *era* starts.
 
@@ -11,13 +11,13 @@ Revisions without a time, which come from etcd, form eras that cover nothing.
 A recovery or a restore raises the revision and compacts up to it. That revision has no record. It
 has the keys of the one before it, so it takes that one's time, and starts the only era.
 
-TREE_META "timeline" holds a u32 CRC-32C of the rest, then the eras as in timeline.pxd. Example: the
+TREE_META "timeline" holds a u32 CRC-32C of the rest, then the eras as in eras.pxd. Example: the
 clock was set back from 13:05 to 12:05 before revision 9. The times 13:00 to 13:05 are ambiguous:
 
     (2, 13:00, 13:05) (9, 12:05, 12:10)
 
 Invariants:
-1. The timeline depends only on the log.
+1. The eras depend only on the log.
 2. An era counts until a compaction has passed all of it.
 3. Beyond ERAS_MAX the two oldest eras are merged. All their times are then refused as ambiguous.
 """
@@ -50,22 +50,22 @@ cdef kv_slice NAME = kv_slice(<const uint8_t *>b"timeline", 8)
 
 # --- writing --------------------------------------------------------------------------------------
 
-cdef uint64_t timeline_next(const Timeline *t, uint64_t clock_ms) noexcept nogil:
+cdef uint64_t eras_next(const EraTable *t, uint64_t clock_ms) noexcept nogil:
     cdef uint64_t last = t.eras[t.count - 1].high_ms if t.count else 0
     return last if 0 < clock_ms < last and last - clock_ms <= step_ms_max else clock_ms
 
 
-cdef inline bint is_compacted(const Timeline *t, size_t era, int64_t compacted) noexcept nogil:
+cdef inline bint is_compacted(const EraTable *t, size_t era, int64_t compacted) noexcept nogil:
     return era + 1 < t.count and <int64_t>t.eras[era + 1].first <= compacted
 
 
-cdef void drop_oldest(Timeline *t) noexcept nogil:
+cdef void drop_oldest(EraTable *t) noexcept nogil:
     t.count -= 1
     memmove(&t.eras[0], &t.eras[1], t.count * sizeof(Era))
 
 
-cdef void timeline_add(Timeline *t, uint64_t revision, uint64_t time_ms,
-                       int64_t compacted) noexcept nogil:
+cdef void eras_add(EraTable *t, uint64_t revision, uint64_t time_ms,
+                   int64_t compacted) noexcept nogil:
     cdef uint64_t last = t.eras[t.count - 1].high_ms if t.count else 0
     if <int64_t>revision == compacted:      # a recovery or a restore
         t.eras[0] = Era(revision, last, last)
@@ -87,7 +87,7 @@ cdef void timeline_add(Timeline *t, uint64_t revision, uint64_t time_ms,
     t.count += 1
 
 
-cdef int timeline_load(Timeline *t, const kv_store *ops, void *txn) noexcept nogil:
+cdef int eras_load(EraTable *t, const kv_store *ops, void *txn) noexcept nogil:
     cdef kv_slice value
     cdef int rc = ops.get(txn, TREE_META, NAME, &value)
     t.count = 0
@@ -102,7 +102,7 @@ cdef int timeline_load(Timeline *t, const kv_store *ops, void *txn) noexcept nog
     return REC_OK
 
 
-cdef int timeline_store(Timeline *t, const kv_store *ops, void *txn) noexcept nogil:
+cdef int eras_store(EraTable *t, const kv_store *ops, void *txn) noexcept nogil:
     cdef uint8_t value[CRC_BYTES + ERAS_MAX * 24]
     cdef size_t n = t.count * sizeof(Era)
     if not t.dirty:
@@ -115,7 +115,7 @@ cdef int timeline_store(Timeline *t, const kv_store *ops, void *txn) noexcept no
 
 # --- reading --------------------------------------------------------------------------------------
 
-cdef inline bint covers(const Timeline *t, size_t era, uint64_t time_ms) noexcept nogil:
+cdef inline bint covers(const EraTable *t, size_t era, uint64_t time_ms) noexcept nogil:
     cdef const Era *e = &t.eras[era]
     return e.high_ms != 0 and e.low_ms <= time_ms and (time_ms <= e.high_ms or era + 1 == t.count)
 
@@ -151,11 +151,11 @@ cdef class RevisionFinder:
         free(self.known)
 
     cdef int find(self, RangeReader reader, int64_t time_ms, int64_t *revision) noexcept nogil:
-        cdef Timeline t
+        cdef EraTable t
         cdef size_t era, found = ERAS_MAX
         if reader.txn == NULL:
             return CODE_UNAVAILABLE
-        cdef int rc = timeline_load(&t, &reader.store.ops, reader.txn)
+        cdef int rc = eras_load(&t, &reader.store.ops, reader.txn)
         if rc != REC_OK:
             return code_of(rc)
         for era in range(t.count if time_ms > 0 else 0):

@@ -1,4 +1,4 @@
-"""Declarations of timeline.pyx. Times are Unix milliseconds, and 0 means unknown."""
+"""Declarations of eras.pyx. Times are Unix milliseconds, and 0 means unknown."""
 
 from libc.stdint cimport int64_t, uint64_t
 
@@ -15,19 +15,19 @@ ctypedef struct Era:
     uint64_t high_ms
 
 # It starts as all zeros.
-ctypedef struct Timeline:
+ctypedef struct EraTable:
     Era eras[ERAS_MAX]
     size_t count
     bint dirty                # it differs from the stored one
 
 # Returns the time for the next revision, given the leader's clock.
-cdef uint64_t timeline_next(const Timeline *t, uint64_t clock_ms) noexcept nogil
+cdef uint64_t eras_next(const EraTable *t, uint64_t clock_ms) noexcept nogil
 # Notes the time of a new revision. Eras that end below `compacted` may be forgotten.
-cdef void timeline_add(Timeline *t, uint64_t revision, uint64_t time_ms,
-                       int64_t compacted) noexcept nogil
+cdef void eras_add(EraTable *t, uint64_t revision, uint64_t time_ms,
+                   int64_t compacted) noexcept nogil
 # Both return REC_* (records.pxd).
-cdef int timeline_load(Timeline *t, const kv_store *ops, void *txn) noexcept nogil
-cdef int timeline_store(Timeline *t, const kv_store *ops, void *txn) noexcept nogil
+cdef int eras_load(EraTable *t, const kv_store *ops, void *txn) noexcept nogil
+cdef int eras_store(EraTable *t, const kv_store *ops, void *txn) noexcept nogil
 
 ctypedef struct KnownTime:
     uint64_t revision

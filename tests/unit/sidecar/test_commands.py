@@ -19,10 +19,10 @@ from kvnode import AsyncClient, CallerError, Client, RequestError, UnavailableEr
 from kvnode.client import mirror
 from kvnode.client.endpoints import parse_endpoints
 from kvnode.client.mirror_cache import MirrorCache
-from kvnode.follow import rendering
-from kvnode.follow.feed import Feed
-from kvnode.follow.template import Template
-from kvnode.follow.variables import VARIABLE_BYTES_MAX, as_variables
+from kvnode.sidecar import rendering
+from kvnode.sidecar.feed import Feed
+from kvnode.sidecar.template import Template
+from kvnode.sidecar.variables import VARIABLE_BYTES_MAX, as_variables
 from tests.support.commands import KVNODE, in_background
 from tests.support.linear import wait_until
 from tests.support.process import alive, free_ports
@@ -263,7 +263,7 @@ def test_exec_starts_from_the_cache_and_explains_a_failed_start(store: StoreUnde
 def test_variables_that_are_too_large_stay_out_of_the_cache(
     store: StoreUnderTest, count: int, size: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("kvnode.cli.follow._become", lambda *_: pytest.fail("it has started"))
+    monkeypatch.setattr("kvnode.cli.sidecar._become", lambda *_: pytest.fail("it has started"))
     monkeypatch.setattr(os, "sysconf", lambda _: 256 << 10)
     store.put({f"/app/x{number}": "x" * size for number in range(count)})
     assert f"'X0', with {size:,} bytes" in store.run("exec --prefix /app --cache cache -- true", 1)
@@ -292,7 +292,7 @@ def test_no_variable_of_bash_runs_a_value(store: StoreUnderTest) -> None:
 def test_keys_that_cannot_be_variables(
     store: StoreUnderTest, keys: dict[str, str], cause: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("kvnode.cli.follow._become", lambda *_: pytest.fail("it has started"))
+    monkeypatch.setattr("kvnode.cli.sidecar._become", lambda *_: pytest.fail("it has started"))
     store.put({f"/app/{name}": value for name, value in keys.items()})
     for command in ("exec --prefix /app --cache cache -- true", "export --prefix /app -o a.env"):
         said = store.run(command, 1)

@@ -1,7 +1,7 @@
 """Stores the events of one watch in change files, until the watch breaks. Caller: backup/archiver.
 
 The watch starts *at* the archive's last revision, not after it. If that revision has the stored
-fingerprint, the cluster continues the history. This also avoids a start at the compacted revision,
+fingerprint, the cluster continues the timeline. This also avoids a start at the compacted revision,
 whose deletions older versions of etcd leave out.
 
 A watch can't tell an idle cluster from a member that is cut off. So every tick makes a *probe*, a
@@ -42,8 +42,8 @@ from kvnode.proto import rpc_pb2
 
 TICK_SECONDS = 1.0
 FILE_BYTES = 8 * MIB
-MARK_MS = 10_000
-"""An idle cluster gets a mark this often, and more often just after a change."""
+EMPTY_FILE_MS = 10_000
+"""An idle cluster gets an empty file this often, and more often just after a change."""
 LATE_SECONDS = 5.0
 """If the watch lags by more, the time of an event's arrival says nothing about its own time."""
 STALL_SECONDS = 10.0
@@ -78,10 +78,10 @@ def now_ms() -> int:
     return time.time_ns() // 1_000_000
 
 
-class Follower:
-    """Continues a history after its last file, `tail`.
+class ChangeCapture:
+    """Continues a timeline after its last file, `tail`.
 
-    For a new history, `tail` has no name, and its `last` is the revision to begin with.
+    For a new timeline, `tail` has no name, and its `last` is the revision to begin with.
     `unknown_leases` collects the leases whose TTL the cluster has not told yet.
     `on_stored` is called with each probe whose revision is in the archive.
     """
@@ -112,8 +112,8 @@ class Follower:
     async def run(self, cluster: int, exact: int | None) -> None:
         """Follows the cluster with this ID. It ends only with an error, or when it is cancelled.
 
-        exact: the `exact` of an earlier follower, if that has stored `tail`.
-        Errors: CompactedError or StoreReplacedError if the history ends here; the client's errors.
+        exact: the `exact` of an earlier capture, if that has stored `tail`.
+        Errors: CompactedError or StoreReplacedError if the timeline ends here; the client's errors.
         """
         fragment = await self._client.wants_fragments()
         with closing(await self._client.watch_stream()) as stream:
@@ -204,15 +204,15 @@ class Follower:
                 continue
             if self.events.size or not self.tail.name:
                 await self._store_events()
-            elif reached and self._needs_mark(reached.time_ms):
+            elif reached and self._needs_empty_file(reached.time_ms):
                 await self._append(self.tail._replace(
                     first=self.tail.last + 1, start_ms=reached.time_ms, end_ms=reached.time_ms,
                     late=False), b"", {})
             if reached:
                 self._on_stored(reached)
 
-    def _needs_mark(self, time_ms: int) -> bool:
-        pause = 0 if self._ended else min(MARK_MS, self.tail.end_ms - self._changed_ms)
+    def _needs_empty_file(self, time_ms: int) -> bool:
+        pause = 0 if self._ended else min(EMPTY_FILE_MS, self.tail.end_ms - self._changed_ms)
         return time_ms > self.tail.end_ms + pause
 
     async def _store_events(self) -> None:
@@ -247,7 +247,7 @@ class Follower:
         return found
 
     async def _append(self, file: ChangeFile, data: bytes, leases: dict[int, int]) -> None:
-        """Stores the next file, however many tries that takes. It replaces a mark before it."""
+        """Stores the next file, retrying until that works. It replaces an empty file before it."""
         before = self.tail
         for failures in count():
             file = file._replace(hour=max(hour_now(), before.hour))
@@ -259,8 +259,8 @@ class Follower:
                 pause = min(TICK_SECONDS * 2.0 ** min(failures, 10), RETRY_SECONDS_MAX)
                 self._log(f"the changes can't be stored, the next try is in {pause:g}s: {error}")
                 await asyncio.sleep(pause)
-        if before.name and before.is_mark and not file.late:
-            with suppress(KvnodeError, OSError):    # a mark that stays does no harm
+        if before.name and before.is_empty and not file.late:
+            with suppress(KvnodeError, OSError):    # an empty file that stays does no harm
                 await in_thread(partial(self._archive.storage.remove, [before.name]))
 
 

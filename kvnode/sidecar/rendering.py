@@ -1,11 +1,11 @@
 """Keeps a file current: renders a revision, checks the result, replaces the file, and reloads.
 
-Caller: cli/follow.
+Caller: cli/sidecar.
 
 Invariants:
   1. The file is replaced only by a whole revision that has rendered and passed the check.
-  2. A reload is due from before the file is replaced until the command succeeds. A marker beside
-     the file records that, so it also holds across a restart.
+  2. A reload is due from before the file is replaced until the command succeeds. An empty file
+     beside it records that, so it also holds across a restart.
 """
 
 from __future__ import annotations
@@ -25,8 +25,8 @@ from kvnode.base.staged_file import staged_file
 from kvnode.client.mirror import REFRESH_SECONDS
 from kvnode.client.shell import CommandError, run_action, run_check
 from kvnode.client.threads import in_thread
-from kvnode.follow.feed import Feed
-from kvnode.follow.template import Template
+from kvnode.sidecar.feed import Feed
+from kvnode.sidecar.template import Template
 
 PLACEHOLDER = "{file}"
 PAUSE_SECONDS = 1.0, 30.0
@@ -59,13 +59,13 @@ class RenderedFile:
         except (CallerError, OSError) as error:
             failures.append(f"{self.path} was not updated to revision {revision}: {_cause(error)}")
         try:
-            if self.reload and os.path.exists(self._marker):
+            if self.reload and os.path.exists(self._reload_due):
                 await run_action(_with_path(self.reload, str(self.path)), self.seconds)
-                self._marker.unlink(missing_ok=True)
+                self._reload_due.unlink(missing_ok=True)
         except CommandError as error:
             failures.append(f"{self.path} was replaced, but the reload {error}")
         except OSError as error:
-            failures.append(f"cannot remove {self._marker}: {error.strerror}")
+            failures.append(f"cannot remove {self._reload_due}: {error.strerror}")
         if failures:
             raise CallerError("; ".join(failures))
 
@@ -87,7 +87,7 @@ class RenderedFile:
             await feed.wait_change(pause, settle)
 
     @property
-    def _marker(self) -> Path:
+    def _reload_due(self) -> Path:
         path = Path(os.path.realpath(self.path))
         return path.with_name(f".{path.name}.reload")
 
@@ -108,7 +108,7 @@ class RenderedFile:
         await feed.accept(contents)
 
     async def _replace(self, data: bytes) -> None:
-        path, was_due = os.path.realpath(self.path), self._marker.exists()
+        path, was_due = os.path.realpath(self.path), self._reload_due.exists()
         try:
             with staged_file(path, data) as staged:
                 with suppress(FileNotFoundError):
@@ -118,10 +118,10 @@ class RenderedFile:
                 if self.check:
                     await run_check(_with_path(self.check, staged), self.seconds)
                 if self.reload:
-                    self._marker.touch()
+                    self._reload_due.touch()
         except OSError:
             if not was_due and not self._holds(data):
-                self._marker.unlink(missing_ok=True)
+                self._reload_due.unlink(missing_ok=True)
             raise
 
 

@@ -29,7 +29,7 @@ from kvnode.loadgen.connections import connections
 from kvnode.loadgen.plans import sources
 from kvnode.loadgen.quota import QUOTA_PART, UNLIMITED_BYTES, Quota
 from kvnode.loadgen.recorder import Errors, Recorder
-from kvnode.loadgen.results import Turn
+from kvnode.loadgen.results import Measurement
 from kvnode.loadgen.target import Target
 from kvnode.loadgen.workload import Workload
 
@@ -47,15 +47,15 @@ _TOKEN_ERRORS = {STATUS[code][1] for code in TOKEN_REFUSED}
 
 
 class Observer:
-    """Follows turns, and can stop them. This one shows nothing."""
+    """Follows measurements, and can stop them. This one shows nothing."""
 
     stopped = False
-    """Set it to end the current turn early, and to skip the others."""
+    """Set it to end the current measurement early, and to skip the others."""
     executor: Callable[[int], ThreadPoolExecutor] = ThreadPoolExecutor
     """Makes a real thread for the loop, which the standard class does not do under gevent."""
 
     def on_start(self, target: str, workload: Workload, preloading: bool) -> None:
-        """A turn starts."""
+        """A measurement starts."""
 
     def on_samples(self, recorder: Recorder, samples: np.ndarray, errors: Errors) -> None:
         """The recorder has added the outcomes of an interval."""
@@ -67,7 +67,7 @@ def delete_bytes(sets: Iterable[KeySet]) -> int:
 
 
 class Load:
-    """One turn. The watches start after `revision`.
+    """One measurement. The watches start after `revision`.
 
     log_in: renews the target's token.
     skipped: so many of the workload's first requests are left out.
@@ -103,7 +103,7 @@ class Load:
         """The revision of the last event that came without its previous value, or 0."""
         return max((stream.lacks_previous for stream in self._streams), default=0)
 
-    def run(self, observer: Observer, needed_bytes: int = 0) -> Turn:
+    def run(self, observer: Observer, needed_bytes: int = 0) -> Measurement:
         """Sends the load. It writes nothing if the quota has no room for `needed_bytes`.
 
         Errors: UnavailableError if it can't start, and those of `Quota`.
@@ -143,11 +143,11 @@ class Load:
             now = clock_ns()
             seconds = (now - self._tally.start_ns) / 1e9
             if 0 < seconds < INTERVAL_SECONDS / 2 and not ended:
-                continue    # such a short first interval would be a spike in the timeline
+                continue    # such a short first interval would be a spike in the time series
             samples, errors = self._tally.take()
             recorder, end_ns = self._recorder, self._loop.end_ns
             recorder.add(samples, errors, (end_ns - self._tally.start_ns) / 1e9)
-            if now >= end_ns and recorder.timeline:
+            if now >= end_ns and recorder.series:
                 recorder.add_to_last_point(samples, errors)
             elif seconds > 0:
                 recorder.add_point(seconds, samples, errors)
@@ -183,7 +183,7 @@ class Load:
         self._quota_due_bytes = answered + room // 20
         self._quota_due_at = time.monotonic() + QUOTA_SECONDS
 
-    def _result(self, cpu: float, interrupted: bool) -> Turn:
+    def _result(self, cpu: float, interrupted: bool) -> Measurement:
         loop, workload = self._loop, self._workload
         nanoseconds = max(loop.end_ns - self._tally.start_ns, 1)
         count = self._recorder.count or 1
@@ -209,8 +209,8 @@ class Load:
                 loop.end_ns < self._tally.start_ns and workload.total and not interrupted,
             "The load was interrupted.": interrupted,
         }
-        return Turn(
-            self._recorder.figures(nanoseconds / 1e9), self._recorder.timeline,
+        return Measurement(
+            self._recorder.figures(nanoseconds / 1e9), self._recorder.series,
             [(start / 1e9, length / 1e9) for start, length in loop.gaps], loop.longest_gap_ns / 1e9,
             loop.conflicts, cpu, saturated or late, reached_quota,
             [text for text, applies in notes.items() if applies])

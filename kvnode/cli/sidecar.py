@@ -21,8 +21,8 @@ from kvnode.cli.printing import report
 from kvnode.cli.session import client_command, connect_with, parse_seconds, warn_if_unavailable
 from kvnode.client.async_client import AsyncClient
 from kvnode.client.threads import in_thread
-from kvnode.follow.feed import Feed
-from kvnode.follow.variables import as_variables, check_size
+from kvnode.sidecar.feed import Feed
+from kvnode.sidecar.variables import as_variables, check_size
 
 EXIT_CANNOT_RUN, EXIT_NOT_FOUND = 126, 127      # as in a shell
 
@@ -57,8 +57,8 @@ def render(args: Args) -> None:
     A template calls key("db/host"), key("port", 80), keys("servers") and folders("sites"). The file
     is replaced atomically. After any failure it stays as it was.
     """
-    from kvnode.follow.rendering import PLACEHOLDER, RenderedFile
-    from kvnode.follow.template import Template
+    from kvnode.sidecar.rendering import PLACEHOLDER, RenderedFile
+    from kvnode.sidecar.template import Template
 
     template, path = positional(args, 2, "render takes a template and the file to write")
     paths = [os.path.realpath(one) for one in (template, path, args.cache) if one]
