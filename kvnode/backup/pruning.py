@@ -17,7 +17,7 @@ from kvnode.backup.archive import Archive, Backup
 from kvnode.backup.changes import ROOT, last_file, list_files, list_hours, list_timelines
 from kvnode.backup.periods import Expiry, list_expiries, listed_snapshots
 from kvnode.backup.storage import Storage
-from kvnode.storage.whole_file import PART
+from kvnode.base.atomic_file import PART
 
 GRACE_MS = 6 * 3600 * 1000
 """The time between the two steps, unless `keep` is shorter."""

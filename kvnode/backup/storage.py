@@ -15,9 +15,8 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import NamedTuple
 
+from kvnode.base.atomic_file import atomic_file, fsync_dir
 from kvnode.base.errors import CallerError, DiskError
-from kvnode.storage.files import fsync_dir
-from kvnode.storage.whole_file import whole_file
 
 
 class Listing(NamedTuple):
@@ -47,7 +46,7 @@ class Folder:
     def write(self, name: str, data: bytes) -> None:
         path = self.root / name
         _make_folder(path.parent)
-        with whole_file(path) as file:
+        with atomic_file(path) as file:
             file.write(data)
 
     def read(self, name: str) -> bytes:

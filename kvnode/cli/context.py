@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import os
 
+from kvnode.base.atomic_file import atomic_file
 from kvnode.cli.fault import EXIT_ARGS, Fault
 from kvnode.cli.flags import Args, command, positional
 from kvnode.cli.printing import write_line
@@ -86,9 +87,8 @@ def _write(text: str, *path: str) -> None:
     """Replaces a file atomically."""
     target = config_path(*path)
     os.makedirs(os.path.dirname(target), mode=0o700, exist_ok=True)
-    with open(f"{target}~", "w", opener=lambda name, how: os.open(name, how, 0o600)) as file:
-        file.write(text)
-    os.replace(f"{target}~", target)
+    with atomic_file(target) as file:
+        file.write(text.encode())
 
 
 context = {"save": save, "use": use, "list": list_command, "show": show, "delete": delete}

@@ -22,8 +22,8 @@ import zlib
 from collections.abc import Iterable
 from typing import NamedTuple
 
+from kvnode.base.atomic_file import atomic_file
 from kvnode.base.errors import CallerError
-from kvnode.base.staged_file import staged_file
 from kvnode.client.endpoints import Endpoint
 from kvnode.client.results import KeyValue
 
@@ -59,8 +59,8 @@ class MirrorCache:
                          kv.version, kv.lease) + kv.key + kv.value for kv in contents.kvs)])
         data = b"%s%d\n%08x\n%s" % (_MAGIC, FORMAT, zlib.crc32(body), body)
         try:
-            with staged_file(self.path, data):
-                pass
+            with atomic_file(self.path, shared=True) as file:
+                file.write(data)
             self._failure = ""
         except OSError as error:
             if self._failure != error.strerror:

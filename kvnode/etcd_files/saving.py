@@ -12,9 +12,9 @@ from collections.abc import Iterable
 from pathlib import Path
 from typing import BinaryIO
 
+from kvnode.base.atomic_file import atomic_file
 from kvnode.base.errors import CorruptionError
 from kvnode.client.results import SnapshotPart
-from kvnode.storage.whole_file import whole_file
 
 _DIGEST_BYTES = 32
 
@@ -24,7 +24,7 @@ def save(parts: Iterable[SnapshotPart], path: Path) -> str:
 
     Errors: CorruptionError, OSError, and whatever `parts` raises. A failure leaves no file.
     """
-    with whole_file(path) as file:
+    with atomic_file(path) as file:
         return receive(parts, file)
 
 

@@ -15,6 +15,7 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import BinaryIO
 
+from kvnode.base.atomic_file import atomic_file, private
 from kvnode.base.folders import names_in
 from kvnode.base.times import When
 from kvnode.client.client import Client
@@ -32,8 +33,6 @@ from kvnode.pipeline.keys import Exclusions, as_folder, key_below, printable
 from kvnode.pipeline.progress import Progress, no_progress
 from kvnode.pipeline.sources import Store, read_store
 from kvnode.pipeline.spool import Spool
-from kvnode.storage.files import private
-from kvnode.storage.whole_file import whole_file
 
 FORMATS = ("jsonl", "yaml", "json", "env", "properties", "files")
 _DEPTH_MAX = 100
@@ -103,7 +102,7 @@ def private_file(path: PathName) -> AbstractContextManager[BinaryIO]:
     real_path = Path(path).resolve()
     if (os.path.exists(path) or real_path.exists()) and not real_path.is_file():
         return open(path, "wb")     # a device or a pipe must not be replaced
-    return whole_file(real_path)
+    return atomic_file(real_path)
 
 
 def _with_progress(records: Spool[Record], progress: Progress) -> Iterator[Record]:

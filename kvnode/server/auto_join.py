@@ -38,6 +38,7 @@ from pathlib import Path
 from typing import TypeVar
 
 from kvnode.base import failpoint
+from kvnode.base.atomic_file import atomic_file
 from kvnode.base.clock import random_u64
 from kvnode.base.codes import STATUS, Code
 from kvnode.base.config import Config
@@ -63,7 +64,6 @@ from kvnode.server.identity import (
 )
 from kvnode.server.process import Founder, Layout
 from kvnode.storage.files import remove_durably, write_durably
-from kvnode.storage.whole_file import whole_file
 
 log = logging.getLogger("supervisor")
 
@@ -195,7 +195,7 @@ def _directory_id(layout: Layout) -> str:
     """Returns the random ID that a directory has until it gets an identity. It is durable."""
     path = _directory_id_path(layout)
     if not path.exists():
-        with whole_file(path) as file:
+        with atomic_file(path) as file:
             file.write(secrets.token_hex(16).encode())
     return path.read_text()
 

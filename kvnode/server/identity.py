@@ -31,6 +31,7 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 from kvnode import __version__
+from kvnode.base.atomic_file import atomic_file, fsync_dir
 from kvnode.base.config import Config
 from kvnode.base.errors import CallerError, ConfigError, DecodeError, DiskError
 from kvnode.base.limits import MEMBERS_MAX
@@ -43,8 +44,7 @@ from kvnode.server.data_directory import place_log, record_format
 from kvnode.server.discovery import hash_id, member_id, members_of
 from kvnode.server.process import Founder, Layout
 from kvnode.state.members import MemberTable
-from kvnode.storage.files import fsync_dir, read_numbers, write_durably
-from kvnode.storage.whole_file import whole_file
+from kvnode.storage.files import read_numbers, write_durably
 
 log = logging.getLogger("supervisor")
 
@@ -313,5 +313,5 @@ def fence(layout: Layout, why: str) -> None:
 
 def replace_json(path: str, value: object) -> None:
     """Replaces a file atomically. Durability: the file and its directory are synced on return."""
-    with whole_file(Path(path)) as file:
+    with atomic_file(path) as file:
         file.write(json.dumps(value).encode())

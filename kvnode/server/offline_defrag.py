@@ -15,13 +15,14 @@ from contextlib import ExitStack, closing
 from pathlib import Path
 
 from kvnode._core.storage.lmdb_store import LmdbStore
+from kvnode.base.atomic_file import fsync_dir
 from kvnode.base.errors import CallerError
 from kvnode.server import copier
 from kvnode.server.data_directory import open_data_dir
 from kvnode.server.process import Layout
 from kvnode.storage import layout
 from kvnode.storage.disk_space import require_space
-from kvnode.storage.files import DiskFullError, fsync_dir
+from kvnode.storage.files import DiskFullError
 from kvnode.storage.flushed import seal
 from kvnode.storage.log import spares
 from kvnode.storage.quarantine import read_quarantine

@@ -17,6 +17,7 @@ from kvnode._core.etcd_files.exporter import Exporter
 from kvnode._core.state.machine import Machine
 from kvnode._core.storage.layered_store import LayeredStore
 from kvnode._core.storage.store_txn import TREE_META
+from kvnode.base.atomic_file import atomic_file
 from kvnode.base.clock import random_u64
 from kvnode.base.errors import CallerError
 from kvnode.base.limits import MIB
@@ -31,7 +32,6 @@ from kvnode.state.migrations import migrations_between
 from kvnode.storage.log.log import Log
 from kvnode.storage.store import open_database
 from kvnode.storage.table_registry import TableRegistry
-from kvnode.storage.whole_file import whole_file
 
 TABLE_BYTES = 8192 * MIB    # of address space; only the changes after the last flush take memory
 
@@ -46,7 +46,7 @@ def save_stopped(data_dir: str, path: Path) -> int:
         store = LayeredStore(database, registry, generation, TABLE_BYTES, random_u64())
         with closing(store):
             revision = apply_log(store, wal).revision
-            with store.begin_read() as txn, whole_file(path) as file:
+            with store.begin_read() as txn, atomic_file(path) as file:
                 exporter = Exporter(txn, small_buckets(txn, ()), database.release)
                 exporter.plan()
                 digest = hashlib.sha256()

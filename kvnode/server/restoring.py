@@ -27,6 +27,7 @@ from pathlib import Path
 from kvnode._core.state.machine import Machine
 from kvnode._core.storage.lmdb_store import LmdbStore
 from kvnode._core.storage.store_txn import TREE_META, WriteTxn
+from kvnode.base.atomic_file import fsync_dir
 from kvnode.base.config_loading import load_config
 from kvnode.base.errors import CallerError, DiskError
 from kvnode.base.folders import names_in
@@ -45,7 +46,6 @@ from kvnode.server.identity import Identity, found_cluster, write_identity
 from kvnode.server.process import Founder, Layout
 from kvnode.state.members import MemberTable
 from kvnode.storage.disk_space import DiskSpace
-from kvnode.storage.files import fsync_dir
 from kvnode.storage.layout import set_current
 from kvnode.storage.log.log import Log
 from kvnode.storage.log.state import LogState

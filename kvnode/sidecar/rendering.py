@@ -20,8 +20,8 @@ from errno import EBUSY
 from functools import partial
 from pathlib import Path
 
+from kvnode.base.atomic_file import atomic_file, sync_and_close
 from kvnode.base.errors import CallerError
-from kvnode.base.staged_file import staged_file
 from kvnode.client.mirror import REFRESH_SECONDS
 from kvnode.client.shell import CommandError, run_action, run_check
 from kvnode.client.threads import in_thread
@@ -110,7 +110,10 @@ class RenderedFile:
     async def _replace(self, data: bytes) -> None:
         path, was_due = os.path.realpath(self.path), self._reload_due.exists()
         try:
-            with staged_file(path, data) as staged:
+            with atomic_file(path, shared=True) as file:
+                file.write(data)
+                sync_and_close(file)    # the check may execute it
+                staged = file.name
                 with suppress(FileNotFoundError):
                     _copy_access(path, staged)
                 if self.mode is not None:

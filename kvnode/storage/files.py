@@ -10,6 +10,7 @@ import time
 from io import FileIO
 from pathlib import Path
 
+from kvnode.base.atomic_file import atomic_file, fsync_dir, private
 from kvnode.base.errors import CallerError, DiskError
 
 
@@ -21,20 +22,6 @@ class InUseError(CallerError):
     """Another process is using the folder. The message names the lock that it holds."""
 
 
-def private(path: str | Path, flags: int) -> int:
-    """An opener for `open`: follows no symbolic link and creates files with mode 0600."""
-    return os.open(path, flags | os.O_NOFOLLOW, 0o600)
-
-
-def fsync_dir(path: str | Path) -> None:
-    """Makes the names in a folder durable."""
-    fd = os.open(path, os.O_RDONLY | os.O_DIRECTORY)
-    try:
-        os.fsync(fd)
-    finally:
-        os.close(fd)
-
-
 def write_at(fd: int, offset: int, data: memoryview) -> None:
     """Writes all of `data`, continuing after short writes."""
     written = 0
@@ -43,21 +30,18 @@ def write_at(fd: int, offset: int, data: memoryview) -> None:
 
 
 def write_durably(path: Path, data: bytes) -> None:
-    """Replaces a file atomically: after a crash it has either the old or the new content.
+    """Writes an `atomic_file`, and tells a full disk from a broken one.
 
     Errors: DiskFullError, which may be retried; OSError, which must not be.
     """
-    tmp = path.with_name(path.name + ".tmp")
     try:
-        with FileIO(tmp, "w", opener=private) as file:
-            write_at(file.fileno(), 0, memoryview(data))
-            os.fsync(file)
-        os.rename(tmp, path)
+        with atomic_file(path, sync_folder=False) as file:
+            file.write(data)
     except OSError as error:
         if error.errno in (errno.ENOSPC, errno.EDQUOT):
-            raise DiskFullError(f"{tmp}: {error.strerror}: free up space on this disk") from None
+            raise DiskFullError(f"{path}: {error.strerror}: free up space on this disk") from None
         raise
-    fsync_dir(path.parent)
+    fsync_dir(path.parent)      # the file has changed by now, so no error here is a DiskFullError
 
 
 def remove_durably(path: Path) -> None:

@@ -22,8 +22,9 @@ import shutil
 from contextlib import suppress
 from pathlib import Path
 
+from kvnode.base.atomic_file import fsync_dir
 from kvnode.base.errors import CorruptionError
-from kvnode.storage.files import fsync_dir, remove_durably, write_durably
+from kvnode.storage.files import remove_durably, write_durably
 from kvnode.storage.flushed import FLUSHED, Flushed, read_flushed
 from kvnode.storage.snapshot.file_format import generation_name
 

@@ -15,9 +15,10 @@ from concurrent.futures import Future, ThreadPoolExecutor
 from typing import TYPE_CHECKING, Any
 
 from kvnode._core.log.log_writer import LogWriter
+from kvnode.base.atomic_file import fsync_dir, private
 from kvnode.base.limits import KIB, MIB
 from kvnode.storage.disk_space import DiskSpace
-from kvnode.storage.files import fsync_dir, private, write_at
+from kvnode.storage.files import write_at
 
 FILL_SYNC_BYTES = 4 * MIB
 # One write becomes one folio of the page cache. Syncing 400 bytes takes 165 us in a folio of 1 MiB

@@ -17,9 +17,9 @@ from contextlib import suppress
 from io import FileIO
 from pathlib import Path
 
+from kvnode.base.atomic_file import private
 from kvnode.base.limits import KIB
 from kvnode.storage.disk_space import DiskSpace
-from kvnode.storage.files import private
 
 log = logging.getLogger("storage")
 

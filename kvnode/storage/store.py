@@ -23,6 +23,7 @@ from pathlib import Path
 
 from kvnode._core.storage.layered_store import LayeredStore
 from kvnode._core.storage.lmdb_store import LmdbStore
+from kvnode.base.atomic_file import fsync_dir
 from kvnode.base.clock import random_u64
 from kvnode.base.errors import CorruptionError, DiskError
 from kvnode.base.limits import MAP_BYTES_MAX, MAP_BYTES_MIN, MAP_QUOTA_FACTOR, QUOTA_BYTES_DEFAULT
@@ -115,7 +116,7 @@ def create_generation(
         if fill is not None:
             fill(store)
         seal(store, folder)
-    files.fsync_dir(root)
+    fsync_dir(root)
 
 
 @dataclass
@@ -229,7 +230,7 @@ def _prepare(root: Path, quota_bytes: int) -> int:
         text = f"CURRENT names generation {current}, which is missing: restore a backup"
         raise CorruptionError(text, str(root / CURRENT))
     for folder in folders.values():
-        files.fsync_dir(root)    # the last writer may have died before it synced the new CURRENT
+        fsync_dir(root)    # the last writer may have died before it synced the new CURRENT
         layout.undo_install(folder, current)
         layout.remove_folder(folder)
     return current

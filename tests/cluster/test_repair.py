@@ -182,7 +182,7 @@ def test_quarantine_file_cannot_be_written_at_first(cluster: Cluster) -> None:
     victim = cluster.followers()[0]
     ident = member_id(cluster, victim)
     quarantine_file = victim.data_dir / "member" / "state" / "QUARANTINE"
-    obstacle = quarantine_file.with_name("QUARANTINE.tmp")
+    obstacle = quarantine_file.with_name("QUARANTINE.part")
     obstacle.mkdir()
     key = b"key/%d" % flip(victim, 4)
     wait(lambda: refusal(victim, write=False) == REFUSAL)

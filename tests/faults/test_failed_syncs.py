@@ -15,6 +15,7 @@ from typing import Any
 
 import pytest
 
+from kvnode.base.atomic_file import atomic_file
 from kvnode.base.errors import DiskError, KvnodeError
 from kvnode.base.limits import MIB
 from kvnode.client.client import Client
@@ -25,7 +26,6 @@ from kvnode.storage.log.state import LogState
 from kvnode.storage.real_disk import RealDisk
 from kvnode.storage.snapshot.receive import IncomingFolder
 from kvnode.storage.store import open_for_write
-from kvnode.storage.whole_file import whole_file
 from tests.faults.cut_disk import CutDisk, available
 from tests.support.generations import delete
 from tests.support.linear import wait_until
@@ -152,7 +152,7 @@ def test_a_snapshot_resumes_before_the_bytes_whose_sync_failed(
 
 
 def write_whole(path: Path, data: bytes) -> None:
-    with whole_file(path) as file:
+    with atomic_file(path) as file:
         file.write(data)
 
 

@@ -56,7 +56,7 @@ def held(node: Node) -> Iterator[None]:
 
     If the member finds corruption during the block, it only refuses requests.
     """
-    obstacle = database_file(node).parents[1] / "QUARANTINE.tmp"
+    obstacle = database_file(node).parents[1] / "QUARANTINE.part"
     obstacle.mkdir()
     try:
         yield

@@ -31,6 +31,7 @@ from pathlib import Path
 from kvnode._core.bytes.crc32c import crc32c
 from kvnode._core.shared import metrics
 from kvnode._core.storage.lmdb_store import LmdbStore
+from kvnode.base.atomic_file import fsync_dir, private
 from kvnode.base.errors import CorruptionError, DecodeError, DiskError
 from kvnode.base.failpoint import hit
 from kvnode.base.limits import MIB
@@ -80,11 +81,11 @@ class IncomingFolder:
             require_space(self.root, self.name.size, "the snapshot being sent to this member")
             self.path.mkdir(mode=0o700)
             self._save_progress(0)
-            files.fsync_dir(self.root)
+            fsync_dir(self.root)
         elif (self.path / FLUSHED).exists():
             self.received, self.complete = self.name.size, True
             return
-        self._fd = files.private(self.path / DATA, os.O_RDWR | os.O_CREAT)
+        self._fd = private(self.path / DATA, os.O_RDWR | os.O_CREAT)
         self._durable = min(progress[-1] if resume else 0, os.fstat(self._fd).st_size)
         self.received = self._durable
         os.ftruncate(self._fd, self.received)
@@ -137,7 +138,7 @@ class IncomingFolder:
             files.remove_durably(self.path / FLUSHED)
             text = f"the snapshot holds index {saved.index}, term {saved.term}, unlike its name"
             raise CorruptionError(text, str(self.path))
-        files.fsync_dir(self.root)
+        fsync_dir(self.root)
         self.close()
         self.complete = True
         metrics.SNAPSHOT_SAVE_TIME.observe(time.monotonic_ns() - self._started)

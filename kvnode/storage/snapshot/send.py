@@ -20,10 +20,11 @@ from contextlib import closing
 from pathlib import Path
 
 from kvnode._core.storage.lmdb_store import LmdbStore
+from kvnode.base.atomic_file import private
 from kvnode.base.errors import DiskError
 from kvnode.storage.copying import DatabaseCopy
 from kvnode.storage.disk_space import require_space
-from kvnode.storage.files import private, write_at
+from kvnode.storage.files import write_at
 from kvnode.storage.flushed import applied_position
 from kvnode.storage.layout import DATA
 from kvnode.storage.snapshot.file_format import TAIL_BYTES, FileName, Tail

@@ -1,0 +1,74 @@
+"""Writes a file that gets its final name only once it is complete and durable.
+
+Invariant: a reader sees the old contents or the new ones, also after a power cut.
+"""
+
+from __future__ import annotations
+
+import errno
+import os
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+from pathlib import Path
+from typing import BinaryIO
+
+PART = ".part"
+
+
+@contextmanager
+def atomic_file(
+    path: str | Path, *, shared: bool = False, sync_folder: bool = True
+) -> Iterator[BinaryIO]:
+    """Opens a temporary file with mode 0600, which replaces `path` at the end of the block.
+
+    The temporary file is removed after an error. Its name is `path` + PART, so the next write
+    reuses what a crash has left. To close it early, use `sync_and_close`.
+
+    shared: other programs read or write this folder. The temporary name is then hidden and unique,
+        so writers don't disturb each other. A link or a device at `path` is refused.
+    sync_folder: if False, the caller must call `fsync_dir` to make the new name durable.
+
+    Errors: OSError. Durability: after the block.
+    """
+    path = Path(path)
+    if shared:
+        if path.is_symlink() or (path.exists() and not path.is_file()):
+            raise OSError(errno.EINVAL, "it is not a regular file")
+        temporary = path.with_name(f".{path.name}.{os.urandom(8).hex()}{PART}")
+    else:
+        if path.is_dir():
+            raise IsADirectoryError(errno.EISDIR, os.strerror(errno.EISDIR), str(path))
+        temporary = path.with_name(path.name + PART)
+    try:
+        with open(temporary, "xb" if shared else "wb", opener=private) as file:
+            yield file
+            if not file.closed:
+                sync_and_close(file)
+        os.replace(temporary, path)
+    except BaseException:
+        with suppress(OSError):
+            temporary.unlink()
+        raise
+    if sync_folder:
+        fsync_dir(path.parent)
+
+
+def sync_and_close(file: BinaryIO) -> None:
+    """Makes a file's contents durable, and closes it. Errors: OSError."""
+    file.flush()
+    os.fsync(file.fileno())
+    file.close()
+
+
+def private(path: str | Path, flags: int) -> int:
+    """An opener for `open`: follows no symbolic link and creates files with mode 0600."""
+    return os.open(path, flags | os.O_NOFOLLOW, 0o600)
+
+
+def fsync_dir(path: str | Path) -> None:
+    """Makes the names in a folder durable."""
+    fd = os.open(path, os.O_RDONLY | os.O_DIRECTORY)
+    try:
+        os.fsync(fd)
+    finally:
+        os.close(fd)

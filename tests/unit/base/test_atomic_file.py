@@ -1,0 +1,48 @@
+"""The atomic file writer. tests/faults/test_failed_syncs.py runs it on a failing disk."""
+
+from __future__ import annotations
+
+import errno
+import os
+from pathlib import Path
+from unittest.mock import Mock
+
+import pytest
+
+from kvnode.base.atomic_file import atomic_file
+from kvnode.storage.files import DiskFullError, write_durably
+
+
+@pytest.mark.parametrize("shared", [False, True])
+def test_the_file_is_synced_before_the_rename_and_the_folder_after_it(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, shared: bool
+) -> None:
+    path, syncs = tmp_path / "file", []
+    monkeypatch.setattr(os, "fsync", lambda fd: syncs.append((os.fstat(fd).st_ino, path.exists())))
+    with atomic_file(path, shared=shared) as file:
+        file.write(b"new")
+    assert syncs == [(path.stat().st_ino, False), (tmp_path.stat().st_ino, True)]
+    assert path.read_bytes() == b"new" and path.stat().st_mode & 0o777 == 0o600
+
+
+def test_two_writers_of_a_shared_file_do_not_mix(tmp_path: Path) -> None:
+    path = tmp_path / "file"
+    with atomic_file(path, shared=True) as last, atomic_file(path, shared=True) as first:
+        first.write(b"the first")
+        last.write(b"last")
+    assert path.read_bytes() == b"last"
+
+
+@pytest.mark.parametrize(("good_syncs", "error", "contents"), [
+    (0, DiskFullError, b"old"), (1, OSError, b"new")])
+def test_a_full_disk_may_be_retried_only_if_nothing_has_changed(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, good_syncs: int, error: type[Exception],
+    contents: bytes,
+) -> None:
+    path = tmp_path / "file"
+    path.write_bytes(b"old")
+    results = [None] * good_syncs + [OSError(errno.ENOSPC, "full")]
+    monkeypatch.setattr(os, "fsync", Mock(side_effect=results))
+    with pytest.raises(error):
+        write_durably(path, b"new")
+    assert path.read_bytes() == contents and os.listdir(tmp_path) == ["file"]
