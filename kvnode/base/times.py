@@ -12,24 +12,34 @@ from __future__ import annotations
 import re
 from datetime import UTC, datetime, timedelta
 
+from kvnode.base.durations import parse_duration
+
 When = int | datetime | timedelta | str
 """A revision or a time. A time is a datetime with a zone, a timedelta (that long ago), or text."""
 
 _EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 _MILLISECOND = timedelta(milliseconds=1)
-_UNITS = {"ms": 0.001, "s": 1, "m": 60, "h": 3600, "d": 86400, "w": 604800}
-_PERIOD_PART = r"([0-9]+(?:\.[0-9]+)?)(ms|[smhdw])"
 # `fromisoformat` alone reads 12.5 as 12:00:00.5, and any character as the T.
 _TIME = (r"(?a)(\d{4}-?(?:\d\d-?\d\d|W\d\d-?\d))(?:[T ](\d\d(?::?\d\d(?::?\d\d(?:[.,]\d+)?)?)?)"
          r" ?(Z|UTC|[+-]\d\d(?::?[0-5]\d)?)?)?")
 _A_TIME = "a time such as 2027-01-05T12:00Z, or a period such as 15m, 2h or 7d"
 
 
+def _maybe_period_seconds(text: str) -> float | None:
+    """A period is a duration that has a unit, and no sign."""
+    if text == "0" or text.startswith(("+", "-")):
+        return None
+    try:
+        return parse_duration(text, days=True)
+    except ValueError:
+        return None
+
+
 def parse_period(text: str) -> timedelta:
     """Parses numbers with the units ms, s, m, h, d (24 hours) and w. Errors: ValueError."""
-    if not re.fullmatch(f"(?:{_PERIOD_PART})+", text):
+    seconds = _maybe_period_seconds(text)
+    if seconds is None:
         raise ValueError("must be a period such as 15m, 2h or 7d")
-    seconds = sum(float(number) * _UNITS[unit] for number, unit in re.findall(_PERIOD_PART, text))
     if seconds > timedelta.max.total_seconds() / 2:
         raise ValueError("must be a shorter period")
     return timedelta(seconds=seconds)
@@ -50,7 +60,7 @@ def parse_when(text: str) -> int | datetime:
 
 
 def _parse_time(text: str, expected: str) -> datetime:
-    if re.fullmatch(f"(?:{_PERIOD_PART})+", text):
+    if _maybe_period_seconds(text) is not None:
         return as_time(parse_period(text))
     match = re.fullmatch(_TIME, text.upper())
     if not match or text.isdecimal():
