@@ -31,6 +31,8 @@ from kvnode.backup.capture import ChangeCapture, Probe, WatchClient, now_ms
 from kvnode.backup.changes import ChangeFile, cluster_of, last_file, list_timelines, next_timeline
 from kvnode.backup.periods import listed_snapshots
 from kvnode.backup.pruning import prune
+from kvnode.base.backoff import Backoff
+from kvnode.base.clock import random_u64
 from kvnode.base.errors import CompactedError, KvnodeError, StoreReplacedError, UnavailableError
 from kvnode.client.client import Client
 from kvnode.client.threads import in_thread
@@ -96,6 +98,7 @@ class Archiver:
     # --- changes ----------------------------------------------------------------------------------
 
     async def _keep_following(self) -> None:
+        backoff = Backoff(capture.TICK_SECONDS / 4, capture.TICK_SECONDS * 2.5)
         attempt = failures = 0
         while True:
             stored_at = self._stored_at
@@ -106,7 +109,8 @@ class Archiver:
                 self._log(f"the watch has ended: {str(error) or 'no member responds'}")
             attempt += 1
             failures = failures + 1 if stored_at == self._stored_at else 0
-            await asyncio.sleep(capture.TICK_SECONDS * min(failures, 10) / 4)
+            if failures:
+                await asyncio.sleep(backoff.pause(failures - 1, random_u64()))
 
     async def _follow(self, client: WatchClient, failures: int) -> None:
         """Runs one capture. Errors: the client's, the storage's."""
@@ -118,9 +122,10 @@ class Archiver:
             revision = (await client.range(job.NO_KEY)).revision
             tail = ChangeFile(next_timeline(known, f"{cluster:x}"), "", revision, revision, 0, 0, 0)
         # A slow link may need longer for one message, so each failure doubles the patience.
+        patience = Backoff(capture.STALL_SECONDS, 32 * capture.STALL_SECONDS)
         current = self._capture = ChangeCapture(
             client, self._archive, tail, self._unknown_leases, self._on_stored, self._log,
-            capture.STALL_SECONDS * 2 ** min(failures, 5))
+            patience.limit(failures))
         try:
             await current.run(cluster, self._exact.get((tail.timeline, tail.last)))
         except (CompactedError, StoreReplacedError) as error:
@@ -154,6 +159,7 @@ class Archiver:
     # --- snapshots and pruning, in their own thread -----------------------------------------------
 
     def _keep_snapshots(self) -> None:
+        backoff = Backoff(capture.TICK_SECONDS, SNAPSHOT_RETRY_SECONDS_MAX)
         attempt = failures = 0
         while self._wait_until(lambda: bool(self._timeline)):
             timeline, started = self._timeline, time.monotonic()
@@ -163,10 +169,9 @@ class Archiver:
             except (KvnodeError, OSError) as error:
                 attempt += 1
                 failures = failures + 1 if time.monotonic() < started + PRUNE_SECONDS else 1
-                pause = min(capture.TICK_SECONDS * 2.0 ** min(failures, 10),
-                            SNAPSHOT_RETRY_SECONDS_MAX)
+                pause = backoff.pause(failures, random_u64())
                 if not self._stopped:
-                    self._log(f"snapshots and pruning wait for {pause:g}s: {error}")
+                    self._log(f"snapshots and pruning wait for {pause:.1f}s: {error}")
                 self._rest(timeline, pause)
 
     def _tend(self, client: Client, timeline: str) -> None:

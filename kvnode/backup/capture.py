@@ -30,6 +30,8 @@ from kvnode._core.codec.changes import ChangeBuffer
 from kvnode.backup.archive import Archive
 from kvnode.backup.changes import ChangeFile, hour_now, write_changes
 from kvnode.backup.job import NO_KEY
+from kvnode.base.backoff import Backoff
+from kvnode.base.clock import random_u64
 from kvnode.base.codes import Kind
 from kvnode.base.errors import DiskError, KvnodeError, StoreReplacedError, UnavailableError
 from kvnode.base.limits import MIB
@@ -256,8 +258,8 @@ class ChangeCapture:
                     partial(write_changes, self._archive, file, data, leases))
                 break
             except (DiskError, OSError) as error:
-                pause = min(TICK_SECONDS * 2.0 ** min(failures, 10), RETRY_SECONDS_MAX)
-                self._log(f"the changes can't be stored, the next try is in {pause:g}s: {error}")
+                pause = Backoff(TICK_SECONDS, RETRY_SECONDS_MAX).pause(failures, random_u64())
+                self._log(f"the changes can't be stored, the next try is in {pause:.1f}s: {error}")
                 await asyncio.sleep(pause)
         if before.name and before.is_empty and not file.late:
             with suppress(KvnodeError, OSError):    # an empty file that stays does no harm

@@ -8,7 +8,7 @@ Invariants:
      or it was refused before it was proposed (no leader, an expired token).
   2. Wherever a call waits, its deadline ends the wait.
   3. Addresses are tried in turn. The pause doubles after each failed round, up to
-     PAUSE_SECONDS_MAX. Nothing is tried while no call is waiting.
+     `BACKOFF.longest`. Nothing is tried while no call is waiting.
   4. A member that misses one renewal of a lease is left. A short lease can't wait for heartbeats.
   5. Soon after a member had no leader, a serializable Range accepts any member that responds.
 """
@@ -23,6 +23,8 @@ from typing import Any
 
 from kvnode._core.client.grpc_calls import LOST, UNPROCESSED
 from kvnode._core.codec.messages import decode_fields
+from kvnode.base.backoff import Backoff
+from kvnode.base.clock import random_u64
 from kvnode.base.codes import AGAIN, MAYBE, REQUESTS, Code, Grpc, Kind
 from kvnode.base.errors import AppliedError, CallerError, RequestError
 from kvnode.client import messages
@@ -33,8 +35,7 @@ from kvnode.client.grpc_channel import GrpcChannel, GrpcStream
 from kvnode.client.link import CLOSED, FAILURES_RESET_SECONDS, ConnectionLost, Link, uncertain_if
 from kvnode.client.results import AuthenticateResult
 
-PAUSE_SECONDS = 0.05
-PAUSE_SECONDS_MAX = 1.0
+BACKOFF = Backoff(0.2, 1.0)
 
 TIMED_OUT = -4
 """A status in addition to those of `grpc_calls`: the deadline passed before a response arrived."""
@@ -240,7 +241,7 @@ class GrpcLink(Link):
         self._failures += 1
         rounds, rest = divmod(self._failures, len(self._addresses))
         if rest == 0 and rounds > 1:
-            self._resume_at = now + min(PAUSE_SECONDS * 2.0 ** min(rounds, 10), PAUSE_SECONDS_MAX)
+            self._resume_at = now + BACKOFF.pause(rounds - 2, random_u64())
             self._outage.note(now, reason)
 
     # --- connections ------------------------------------------------------------------------------

@@ -16,6 +16,7 @@ from math import inf
 from typing import Any
 
 from kvnode._core.client.forks import current_process
+from kvnode.base.backoff import Backoff
 from kvnode.base.codes import Kind
 from kvnode.base.errors import CallerError, PeerError, UnavailableError, UncertainError
 from kvnode.client.addresses import Addresses
@@ -24,7 +25,8 @@ from kvnode.client.endpoints import Endpoint
 from kvnode.client.futures import wait_next
 from kvnode.client.results import decode
 
-CONNECT_SECONDS = 1.0, 2.0, 4.0, 8.0
+OUTAGE_WARNINGS = Backoff(60.0, inf)
+CONNECT_SECONDS = Backoff(1.0, 8.0)
 """The time for connecting. It grows each time that all addresses have been too slow."""
 SILENT_HEARTBEATS = 3
 """A member is lost if nothing arrives from it before this many heartbeats."""
@@ -66,12 +68,12 @@ class OutageLog:
     def note(self, now: float, reason: str) -> None:
         """Records a round in which every endpoint failed. `reason` is the last failure."""
         if now > self._last + FAILURES_RESET_SECONDS:
-            self._rounds, self._next, self._pause = 0, now, 60.0
+            self._rounds, self._next, self._warnings = 0, now, 0
         self._last = now
         self._rounds += 1
         if self._rounds > 2 and now >= self._next:
-            self._next = now + self._pause
-            self._pause *= 2
+            self._next = now + OUTAGE_WARNINGS.limit(self._warnings)
+            self._warnings += 1
             logging.getLogger("kvnode.client").warning("still trying to connect: %s", reason)
 
 
@@ -219,7 +221,7 @@ class Link:
         """Returns the seconds for the next handshake. An only member gets more from the start."""
         count = len(self._addresses)
         rounds = self._connect_timeouts // count + (count == 1)
-        return CONNECT_SECONDS[min(rounds, len(CONNECT_SECONDS) - 1)]
+        return CONNECT_SECONDS.limit(rounds)
 
     def _connect_timed_out(self, reason: str) -> ConnectionLost:
         """Counts a handshake that took too long, and returns its error."""

@@ -29,6 +29,8 @@ from collections import Counter, deque
 from collections.abc import Sequence
 from typing import Any
 
+from kvnode.base.backoff import Backoff
+from kvnode.base.clock import random_u64
 from kvnode.base.codes import AGAIN, MAYBE, STATUS, Code, Kind
 from kvnode.base.errors import (
     CallerError,
@@ -67,7 +69,7 @@ BYTES_PER_PONG = 2 << 20
 """A large request takes long to replicate, so it may wait one more PONG for each so many bytes."""
 STALE_SECONDS = Limit.SILENT_MS / 3000
 """An idle connection is replaced after this long, well before the gateway would drop it."""
-BACKOFF_SECONDS = (0.02, 0.05, 0.1, 0.2, 0.4, 0.8, 1.6)
+BACKOFF = Backoff(0.032, 1.6)       # `kvnode conformance` asks for pauses of at least 15 ms
 
 TRY_ELSEWHERE = AGAIN - {Code.AUTH_OLD_REVISION}
 """Refusals after which another member may accept the request."""
@@ -419,7 +421,7 @@ class NativeLink(Link):
         self._failures += 1
         rounds, rest = divmod(self._failures, len(self._addresses))
         if rest == 0:
-            self._resume_at = self.loop.time() + _backoff(rounds)
+            self._back_off(rounds)
             self._outage.note(self.loop.time(), self._last_error)
         if isinstance(error, ConnectionLost) and error.code:
             self._on_error(error, in_handshake)
@@ -566,7 +568,7 @@ class NativeLink(Link):
             self._refusals.clear()
         if code in TOKEN_REFUSED and self._login.renews:
             self._queue.appendleft(request)     # it was not executed: resend it after a new login
-            self._resume_at = self.loop.time() + _backoff(request.attempts)
+            self._back_off(request.attempts)
             self.forget_token()
             return
         if (code in AGAIN or try_others) and request.repeats:
@@ -576,7 +578,7 @@ class NativeLink(Link):
             self._last_error = STATUS[Code(code)][1]
             if len(self._addresses) > 1 and (try_others or code in TRY_ELSEWHERE):
                 self._switching = True
-            self._resume_at = self.loop.time() + _backoff(request.attempts)
+            self._back_off(request.attempts)
             return
         if code == Code.OUTCOME_UNKNOWN and request.sequence:
             self._session_lost = True
@@ -627,6 +629,5 @@ class NativeLink(Link):
             # Reads must not wait for a session that nobody needs any more.
             self._needs_session = any(one.kind in WRITES for one in self._queue)
 
-
-def _backoff(attempts: int) -> float:
-    return BACKOFF_SECONDS[min(max(attempts, 1), len(BACKOFF_SECONDS)) - 1]
+    def _back_off(self, failures: int) -> None:
+        self._resume_at = self.loop.time() + BACKOFF.pause(max(failures - 1, 0), random_u64())

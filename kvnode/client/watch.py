@@ -24,6 +24,8 @@ from contextlib import asynccontextmanager, suppress
 from typing import Any, Self
 from weakref import WeakValueDictionary
 
+from kvnode.base.backoff import Backoff
+from kvnode.base.clock import random_u64
 from kvnode.base.codes import STATUS, Grpc, Kind
 from kvnode.base.errors import (
     CallerError,
@@ -47,7 +49,7 @@ KEY_VALUE_BYTES = 400
 """The memory that a decoded event or its prev_kv takes, in addition to its bytes on the wire."""
 PROGRESS_SECONDS = 60.0
 """How often idle watches request the store's revision, so that compaction doesn't overtake them."""
-PAUSE_SECONDS = 0.05, 5.0
+BACKOFF = Backoff(0.05, 5.0)
 """The first and the longest pause before reopening a stream that ended right after it opened."""
 
 PROGRESS_REQUEST = b"\x1a\0"
@@ -115,16 +117,16 @@ class WatchStream:
 
     async def _run(self) -> None:
         loop = self.link.loop
-        pause = 0.0
+        failures = 0
         while True:
             started = loop.time()
             with suppress(PeerError):
                 self._fragments = await self.link.wants_fragments(self.timeout)
                 await self._follow(await self.link.stream(Kind.WATCH))
             if loop.time() - started > 1:
-                pause = 0.0
-            await asyncio.sleep(pause)
-            pause = min(max(PAUSE_SECONDS[0], 2 * pause), PAUSE_SECONDS[1])
+                failures = 0
+            await asyncio.sleep(BACKOFF.pause(failures - 1, random_u64()) if failures else 0)
+            failures += 1
 
     async def _follow(self, stream: Stream) -> None:
         """Creates all watches on a new stream, and delivers its responses until it ends."""

@@ -8,12 +8,14 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 from contextlib import suppress
+from math import inf
 from pathlib import Path
 from typing import Any, NamedTuple
 
 import jwt
 from cryptography import x509
 
+from kvnode.base.backoff import Backoff
 from kvnode.base.codes import Code
 from kvnode.base.errors import CompactedError, RequestError, UnavailableError
 from kvnode.client.client import Client
@@ -90,11 +92,11 @@ class Access:
         Errors: UnavailableError if no member responds.
         """
         has_failed = self._lacks_quorum
-        for doublings in range(_PROBES_MAX):    # a slow member that has a leader gets more time
+        for attempt in range(_PROBES_MAX):      # a slow member that has a leader gets more time
             if has_failed and not self._sees_leader():
                 break
             try:
-                self._probe(PROBE_SECONDS * 2**doublings)
+                self._probe(Backoff(PROBE_SECONDS, inf).limit(attempt))
             except UnavailableError:
                 has_failed = True
             else:

@@ -24,6 +24,8 @@ import time
 from collections.abc import Iterable
 from typing import TYPE_CHECKING, NamedTuple
 
+from kvnode.base.backoff import Backoff
+from kvnode.base.clock import random_u64
 from kvnode.base.config import Config
 from kvnode.base.errors import ConfigError, UnavailableError, UncertainError
 from kvnode.base.ports import SCHEMES, Address, has_tls, parse_url
@@ -35,8 +37,7 @@ if TYPE_CHECKING:
 
 log = logging.getLogger("supervisor")
 
-POLL_SECONDS = 0.3
-PAUSE_SECONDS_MAX = 30.0
+BACKOFF = Backoff(0.3, 30.0)
 
 
 class Found(NamedTuple):
@@ -110,7 +111,7 @@ def by_service(config: Config) -> list[Found]:
     from kvnode.client.client import Client  # Most nodes never need the client.
 
     endpoints, credentials = service_of(config)
-    pause = POLL_SECONDS
+    failures = 0
     user, _, password = config.discovery_user.partition(":")
     password = config.discovery_password or password
     with Client(endpoints, user=user, password=password, credentials=credentials) as client:
@@ -118,11 +119,11 @@ def by_service(config: Config) -> list[Found]:
             try:
                 if found := register(client, config):
                     return found
-                pause = POLL_SECONDS
+                failures = 0
             except (UnavailableError, UncertainError) as error:     # `register` reads first
                 log.warning(f"the discovery service does not respond: {error}")
-                pause = min(2 * pause, PAUSE_SECONDS_MAX)
-            time.sleep(pause)
+                failures += 1
+            time.sleep(BACKOFF.pause(failures, random_u64()))
 
 
 def register(client: Client, config: Config) -> list[Found]:

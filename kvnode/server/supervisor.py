@@ -47,6 +47,8 @@ import setproctitle
 from kvnode._core.shared import meters, metrics
 from kvnode._core.shared.counters import APPLIED, OTHERS, QUARANTINE, SharedCounters
 from kvnode.base import failpoint
+from kvnode.base.backoff import Backoff
+from kvnode.base.clock import random_u64
 from kvnode.base.config import Config
 from kvnode.base.config_loading import without_secrets
 from kvnode.base.curve_keys import read_keys
@@ -88,8 +90,7 @@ STOP_SECONDS = 5.0
 RESTARTS_MAX = 6
 RESTARTS_SECONDS = 10.0
 FAULTS_MAX = 3
-PAUSE_SECONDS_MIN = 0.05
-PAUSE_SECONDS_MAX = 5.0
+BACKOFF = Backoff(0.05, 5.0)
 EXPOSED = ("gateway", "relay")
 NO_FAILURES = (-signal.SIGKILL, EXIT_NO_SPACE, EXIT_AGAIN)
 """SIGKILL comes from an operator or the OOM killer, and a full disk may have space again later."""
@@ -108,12 +109,15 @@ class Child:
     faults: int = 0
     start_at: float = 0.0
     """When the process was started, or will be if there is none."""
-    next_pause_seconds: float = 0.0
+    crashes: int = 0
+    """The crashes since the process last ran for long."""
 
     def back_off(self, now: float) -> float:
         """Returns the seconds to wait after a crash: none if the process had run for long."""
-        pause = self.next_pause_seconds if now - self.start_at < RESTARTS_SECONDS else 0.0
-        self.next_pause_seconds = min(max(2 * pause, PAUSE_SECONDS_MIN), PAUSE_SECONDS_MAX)
+        if now - self.start_at >= RESTARTS_SECONDS:
+            self.crashes = 0
+        pause = BACKOFF.pause(self.crashes - 1, random_u64()) if self.crashes else 0.0
+        self.crashes += 1
         return pause
 
     @property
@@ -364,7 +368,7 @@ class Supervisor:
         if status == -signal.SIGKILL and self.config.memory_limit_bytes:
             fields["hint"] = "the node may have reached its memory limit: see docs/sizing.md"
         log.warning("a process died, starting it again",
-                    extra={"fields": fields | {"pause-seconds": pause}})
+                    extra={"fields": fields | {"pause-seconds": round(pause, 3)}})
         metrics.RESTARTS.add()
         failpoint.hit("death")
 

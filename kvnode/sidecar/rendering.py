@@ -21,6 +21,8 @@ from functools import partial
 from pathlib import Path
 
 from kvnode.base.atomic_file import atomic_file, sync_and_close
+from kvnode.base.backoff import Backoff
+from kvnode.base.clock import random_u64
 from kvnode.base.errors import CallerError
 from kvnode.client.mirror import REFRESH_SECONDS
 from kvnode.client.shell import CommandError, run_action, run_check
@@ -29,7 +31,7 @@ from kvnode.sidecar.feed import Feed
 from kvnode.sidecar.template import Template
 
 PLACEHOLDER = "{file}"
-PAUSE_SECONDS = 1.0, 30.0
+BACKOFF = Backoff(1.0, 30.0)
 """The first and the longest pause before a failure is retried without a change of the keys."""
 
 _log = logging.getLogger("kvnode")
@@ -71,19 +73,18 @@ class RenderedFile:
 
     async def follow(self, feed: Feed, settle: float) -> None:
         """Calls `update` after each change, and again after a failure, until it is cancelled."""
-        pause = PAUSE_SECONDS[0]
-        failed = False
+        failures = 0
         while True:
             try:
                 await self.update(feed)
             except CallerError as error:
                 _log.error("Error: %s", error)
-                pause = min(2 * pause, PAUSE_SECONDS[1]) if failed else PAUSE_SECONDS[0]
-                failed = True
+                pause = BACKOFF.pause(failures, random_u64())
+                failures += 1
             else:
-                if failed:
+                if failures:
                     _log.info("%s is in order again", self.path)
-                pause, failed = REFRESH_SECONDS, False
+                pause, failures = REFRESH_SECONDS, 0
             await feed.wait_change(pause, settle)
 
     @property

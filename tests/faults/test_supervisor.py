@@ -77,5 +77,6 @@ def test_a_member_keeps_voting_while_its_gateway_keeps_crashing(tmp_path: Path) 
 
 def test_the_pause_doubles_until_a_gateway_has_run_for_long() -> None:
     child = Child("gateway")
-    assert [child.back_off(1) for _ in range(10)] == [0, 0.05, 0.1, 0.2, 0.4, 0.8, 1.6, 3.2, 5, 5]
+    for limit in (0, 0.05, 0.1, 0.2, 0.4, 0.8, 1.6, 3.2, 5, 5):
+        assert limit / 2 <= child.back_off(1) <= limit
     assert child.back_off(RESTARTS_SECONDS) == 0

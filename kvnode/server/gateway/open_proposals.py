@@ -29,6 +29,7 @@ from dataclasses import dataclass, field
 from kvnode._core.gateway.proposer import Proposer
 from kvnode._core.gateway.responses import ResponseWriter
 from kvnode._core.shared import metrics
+from kvnode.base.backoff import Backoff
 from kvnode.base.codes import Code
 from kvnode.base.failpoint import armed, hit
 from kvnode.base.limits import SESSION_WINDOW
@@ -41,8 +42,7 @@ log = logging.getLogger("gateway")
 
 OWN_OPEN_MAX = SESSION_WINDOW // 2
 FULL_SECONDS = 0.2
-REPEAT_SECONDS = 2.0
-REPEAT_SECONDS_MAX = 8.0   # once the window is full, a lost proposal blocks all later ones
+OVERDUE = Backoff(2.0, 8.0)   # once the window is full, a lost proposal blocks all later ones
 STUCK_SECONDS = 1.0
 MOVING_SECONDS = 10.0      # with no result for this long, clients had better try another member
 
@@ -52,7 +52,7 @@ class Proposal:
     batch: bytes
     created_at: float
     sent_at: float
-    resend_after: float = REPEAT_SECONDS
+    times_overdue: int = 0
     clients_wait: bool = True
     repeated: bool = False
     """It was sent more than once, so an earlier copy may have been executed."""
@@ -180,10 +180,11 @@ class OpenProposals:
 
     def _maybe_send_empty(self, now: float) -> None:
         """Send an empty proposal if a result is overdue."""
-        overdue = [one for one in self.open.values() if now - one.sent_at > one.resend_after]
+        overdue = [one for one in self.open.values()
+                   if now - one.sent_at > OVERDUE.limit(one.times_overdue)]
         for proposal in overdue:
             proposal.sent_at = now
-            proposal.resend_after = min(2 * proposal.resend_after, REPEAT_SECONDS_MAX)
+            proposal.times_overdue += 1
         if overdue:
             self._send_empty()
 

@@ -386,7 +386,7 @@ def test_a_refused_read_does_not_abort_a_write_without_a_session(members: list[M
         # The client stays connected and backs off until the write's response arrives.
         began = time.monotonic()
         client.get("k")
-        assert time.monotonic() - began >= sum(native_link.BACKOFF_SECONDS[:2])
+        assert time.monotonic() - began >= sum(map(native_link.BACKOFF.limit, (0, 1))) / 2
         assert not second.hellos() and not write.done()
         first.release()
         write.result()

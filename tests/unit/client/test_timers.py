@@ -15,6 +15,7 @@ from typing import Any
 import pytest
 
 from kvnode import Client, UnavailableError
+from kvnode.base.backoff import Backoff
 from kvnode.base.codes import Kind
 from kvnode.client import addresses, grpc_channel, link, messages
 from tests.support import etcd
@@ -93,7 +94,7 @@ def test_a_lock_outlives_a_frozen_address(url: str, members: list[SlowLink]) -> 
 def test_dns_may_be_slower_than_the_time_for_connecting(
     url: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(link, "CONNECT_SECONDS", (0.2,))
+    monkeypatch.setattr(link, "CONNECT_SECONDS", Backoff(0.2, 0.2))
     monkeypatch.setattr(addresses, "REFRESH_SECONDS", 0.01)
     resolve_to(monkeypatch, "127.0.0.1", seconds=0.5)
     with Client(url.replace("127.0.0.1", "member"), timeout=60) as client:
@@ -101,7 +102,7 @@ def test_dns_may_be_slower_than_the_time_for_connecting(
 
 
 def test_silent_dns_is_named(url: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(link, "CONNECT_SECONDS", (0.02,))
+    monkeypatch.setattr(link, "CONNECT_SECONDS", Backoff(0.02, 0.02))
     resolve_to(monkeypatch, seconds=30)
     with (Client(url.replace("127.0.0.1", "member"), timeout=0.3) as client,
           pytest.raises(UnavailableError, match="DNS has not answered for member")):
@@ -109,7 +110,7 @@ def test_silent_dns_is_named(url: str, monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def test_the_time_for_connecting_grows(url: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(link, "CONNECT_SECONDS", (0.02, 0.04, 30))
+    monkeypatch.setattr(link, "CONNECT_SECONDS", Backoff(0.02, 30))
     with SlowLink(port_of(url), round_trip=0.1) as slow, Client(through(slow, url), 60) as client:
         client.get("k")
 

@@ -16,6 +16,7 @@ from unittest.mock import Mock
 import pytest
 
 from kvnode import AsyncClient, CallerError, Client, RequestError, UnavailableError, put
+from kvnode.base.backoff import Backoff
 from kvnode.client import mirror
 from kvnode.client.endpoints import parse_endpoints
 from kvnode.client.mirror_cache import MirrorCache
@@ -163,7 +164,7 @@ def test_watching_reloads_once_for_a_revision_and_recovers(
     def expect(*reloads: str) -> None:
         wait_text("reloads", "".join(reloads))
 
-    monkeypatch.setattr(rendering, "PAUSE_SECONDS", (0.05, 0.2))
+    monkeypatch.setattr(rendering, "BACKOFF", Backoff(0.05, 0.2))
     Path("in.j2").write_text('{{ key("a") }}{{ key("b", "") }};')
     with watching(store.url, "! grep bad {file}", "test ! -e broken && cat out >> reloads"):
         expect("1;")

@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from kvnode.server.gateway.open_proposals import REPEAT_SECONDS_MAX, OpenProposals
+from kvnode.server.gateway.open_proposals import OVERDUE, OpenProposals
 
 HOUR = 3600
 
@@ -59,7 +59,7 @@ def test_lost_proposal_is_resent_with_bounded_backoff() -> None:
             follower.finish(follower.proposals.empty_number)
     sent = follower.times_of(b"lost")
     pauses = [b - a for a, b in itertools.pairwise([*sent, HOUR])]
-    assert pauses[0] <= 3 and max(pauses) <= REPEAT_SECONDS_MAX + 1
+    assert pauses[0] <= 3 and max(pauses) <= OVERDUE.longest + 1
 
 
 def test_slow_proposal_is_sent_once(caplog: pytest.LogCaptureFixture) -> None:
@@ -70,7 +70,7 @@ def test_slow_proposal_is_sent_once(caplog: pytest.LogCaptureFixture) -> None:
     follower.finish(slow, follower.proposals.empty_number)
     assert follower.times_of(b"slow") == [0] and follower.times_of(b"later") == [100]
     times = follower.times_of(b"empty")      # they may be lost too
-    assert max(b - a for a, b in itertools.pairwise([*times, 100])) <= REPEAT_SECONDS_MAX + 1
+    assert max(b - a for a, b in itertools.pairwise([*times, 100])) <= OVERDUE.longest + 1
     assert "slow link" in caplog.text and "disk" not in caplog.text
 
 

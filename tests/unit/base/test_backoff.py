@@ -1,0 +1,11 @@
+"""The back-off's growth and its jitter."""
+
+from kvnode.base.backoff import Backoff
+
+
+def test_the_limit_doubles_up_to_the_longest() -> None:
+    assert [Backoff(1, 5).limit(step) for step in (0, 1, 2, 3, 10**6)] == [1, 2, 4, 5, 5]
+
+
+def test_the_longest_pause_has_jitter_too() -> None:
+    assert [Backoff(1, 8).pause(99, number) for number in (0, 2**63, 2**64 - 1)] == [8, 6, 4]
