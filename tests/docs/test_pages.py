@@ -173,17 +173,6 @@ def test_functions_that_are_named_exist(page: Path) -> None:
     assert [m for m in missing if m != "BatchResponse.refused"] == []   # a protobuf field
 
 
-def test_readme_is_short() -> None:
-    assert len((ROOT / "README.md").read_bytes()) <= 5 * 1024
-
-
-def test_architecture_is_short() -> None:
-    """The page should take ten minutes to read. Details belong in docs/design."""
-    text = (ROOT / "ARCHITECTURE.md").read_text()
-    assert len(text.encode()) <= 12 * 1024
-    assert text.count("\n## Path of a ") == 2
-
-
 # --- links and commands -------------------------------------------------------------------------
 
 

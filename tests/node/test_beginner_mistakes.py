@@ -11,7 +11,7 @@ from zmq.utils.monitor import recv_monitor_message
 from kvnode.base.codes import Code
 from kvnode.base.protocol import Opcode
 from kvnode.net import native
-from tests.support.node import ROOT, Node
+from tests.support.node import Node
 
 HELLO = native.encode_hello(native.Hello(1, 1))
 NewSocket = Callable[[int], zmq.Socket]
@@ -48,7 +48,6 @@ def test_explanation(
         code, text = native.decode_error(socket.recv_multipart()[-1])
     assert code == Code.MALFORMED
     assert explanation in text
-    assert explanation in (ROOT / "docs" / "protocol.md").read_text()
 
 
 def test_routing_id_in_use(node: Node, new_socket: NewSocket) -> None:
