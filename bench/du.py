@@ -17,7 +17,7 @@ from tempfile import TemporaryDirectory
 
 from bench.pipelines import VALUE_BYTES, WITH_PEAK_KIB, records
 from kvnode import Client
-from kvnode.etcd_files.saving import save
+from kvnode.client.snapshot_download import save
 from tests.support.node import Node
 
 SECONDS_PER_MILLION = 10

@@ -48,8 +48,14 @@ CORE_ORDER = (
     ("bytes",),
     ("shared",),
 )
+# The parts of _core that belong to the client and the tools, and those that a node uses too.
+CORE_OF_TOOLS = ("client", "loadgen")
+CORE_SHARED = (
+    "bytes", "codec", "shared", "http2.nghttp2", "etcd_files.bolt_reader", "etcd_files.summary",
+)
 CYTHON = ("kvnode", "tests/ext")
-CYTHON_LINT = tomllib.loads((ROOT / "pyproject.toml").read_text())["tool"]["cython-lint"]
+SETTINGS = tomllib.loads((ROOT / "pyproject.toml").read_text())["tool"]
+CYTHON_LINT = SETTINGS["cython-lint"]
 IMPORT = re.compile(
     r"^[ \t]*(?:from +([\w.]+) +)?c?import +(\([^)]*\)|(?:\\\n|[^\n#])+)", re.MULTILINE)
 TEST_IMPORT = re.compile(r"^\s*(?:from|import) tests\.[\w., ]*\btest_\w+", re.MULTILINE)
@@ -152,6 +158,37 @@ def check_cython_layers() -> list[str]:
     return out
 
 
+def is_within(name: str, packages: list[str]) -> bool:
+    return any(f"{name}.".startswith(f"{package}.") for package in packages)
+
+
+def check_products() -> list[str]:
+    """Keeps the node apart from the client and the tools, where import-linter can't.
+
+    It sees neither compiled modules, nor that `from kvnode import Client` imports the client.
+    """
+    packages = {contract["id"]: contract["source_modules"]
+                for contract in SETTINGS["importlinter"]["contracts"] if "id" in contract}
+    core_of_tools = [f"kvnode._core.{name}" for name in CORE_OF_TOOLS]
+    core_for_tools = core_of_tools + [f"kvnode._core.{name}" for name in CORE_SHARED]
+
+    def crosses(module: str, name: str) -> bool:
+        if is_within(module, packages["tools"] + core_of_tools):
+            return is_within(name, ["kvnode._core"]) and not is_within(name, core_for_tools)
+        if is_within(module, [*packages["node"], "kvnode._core"]):
+            is_export = re.fullmatch(r"kvnode(\.\w+)?", name) and name != "kvnode.__version__"
+            return bool(is_export) or is_within(name, core_of_tools)
+        return False
+
+    out = []
+    for path in sources():
+        place = path.relative_to(ROOT)
+        if place.parts[0] == "kvnode":
+            out += [f"{place}: {name} belongs to the other product"
+                    for name in imported_names(path) if crosses(".".join(place.parts), name)]
+    return out
+
+
 def check_lock() -> list[str]:
     """Checks that uv.lock matches pyproject.toml, and that no mirror's address got into it."""
     lock = (ROOT / "uv.lock").read_text()
@@ -238,6 +275,7 @@ CHECKS: dict[str, Callable[[], list[str]]] = {
     "layers": check_layers,
     "core": check_core,
     "cython-layers": check_cython_layers,
+    "products": check_products,
     "lock": check_lock,
     "cycles": check_cycles,
     "helpers": check_helpers,

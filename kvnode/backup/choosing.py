@@ -1,4 +1,4 @@
-"""Chooses the snapshot and the changes for a restore. Callers: cli/backup, backup/drill.
+"""Chooses the snapshot and the changes for a restore. Callers: cli/backup, drill.
 
 Invariant: a restore gets exactly the time or revision that was asked for, or is refused.
 """
@@ -23,7 +23,7 @@ from kvnode.backup.periods import (
     without_snapshot,
 )
 from kvnode.base.errors import CorruptionError
-from kvnode.etcd_files.source import Source
+from kvnode.etcd_snapshot.source import Source
 
 
 class RestorePoint(NamedTuple):

@@ -22,9 +22,9 @@ from kvnode.base.folders import temporary_folder
 from kvnode.base.system_calls import memfd_create
 from kvnode.client.client import Client
 from kvnode.client.messages import message
-from kvnode.etcd_files.buckets import read_heads
-from kvnode.etcd_files.saving import receive
-from kvnode.etcd_files.source import Source
+from kvnode.client.snapshot_download import receive
+from kvnode.etcd_snapshot.heads import read_heads
+from kvnode.etcd_snapshot.source import Source
 
 NO_KEY = b"\0"          # an unlikely key, read only for the response header
 PAUSE_SECONDS = 60.0

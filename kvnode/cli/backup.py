@@ -248,9 +248,9 @@ def verify(args: Args) -> int:
     kvnode backup verify --from /var/backups/kvnode
     kvnode backup verify --from s3://bucket/folder --against http://10.0.0.1:2379
     """
-    from kvnode.backup import drill
     from kvnode.backup.choosing import missing_after
     from kvnode.backup.periods import list_periods, stranded, without_snapshot
+    from kvnode.drill import compare, verify_period
 
     if args.against == "":
         raise Fault("--against is empty", EXIT_ARGS, "give an endpoint of the cluster")
@@ -266,7 +266,7 @@ def verify(args: Args) -> int:
         raise Fault(f"there is no backup in {args.to}")
     if args.against:        # first, because the cluster will compact the archive's last revision
         with connect(args, args.against, _CALL_SECONDS) as client:
-            same = drill.compare(archive, periods, client)
+            same = compare(archive, periods, client)
         write_line(f"{same.timeline}: revision {same.revision} is restored, and its {same.keys} "
                    f"keys equal the cluster's, which is now at revision {same.cluster_revision}")
     passed = [_check(one.name, partial(archive.verify, one)) for one in backups]
@@ -280,7 +280,7 @@ def verify(args: Args) -> int:
         report(f"{tail.timeline}: its changes can't be restored, because it has no snapshot",
                "a new timeline gets one soon. Otherwise put back its .json file, or give it up: "
                f"remove the folder changes/{tail.timeline}")
-    passed += [_check(one.timeline, partial(drill.verify_period, one)) for one in periods]
+    passed += [_check(one.timeline, partial(verify_period, one)) for one in periods]
     return 0 if all(passed) else EXIT_ERROR
 
 

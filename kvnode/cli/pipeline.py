@@ -383,16 +383,17 @@ def du(args: Args) -> None:
 
 
 def _snapshot_usage(path: str, display: Display, options: dict[str, Any]) -> Usage:
-    from kvnode.etcd_files.buckets import read_heads
-    from kvnode.etcd_files.source import Source
+    from kvnode.etcd_snapshot.heads import read_heads
+    from kvnode.etcd_snapshot.source import Source
     from kvnode.pipeline.disk_usage import usage_of_records
+    from kvnode.pipeline.snapshot_records import read_records
 
     with closing(Source(path)) as source:
         if source.has_checksum:
             display.progress("checking", 0, None)
             source.check()
         return usage_of_records(
-            source.records(partial(display.progress, "reading")),
+            read_records(source, partial(display.progress, "reading")),
             compacted=read_heads(source.file).compacted, progress=display.progress, **options)
 
 

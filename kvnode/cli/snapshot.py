@@ -23,7 +23,7 @@ from kvnode.cli.session import client_command, connect, endpoints, output
 
 if TYPE_CHECKING:
     from kvnode.etcd_files.buckets import Changes
-    from kvnode.etcd_files.source import Source
+    from kvnode.etcd_snapshot.source import Source
     from kvnode.server.identity import Identity
 
 _STATUS_HEAD = ("hash", "revision", "total keys", "total size", "version")
@@ -57,7 +57,7 @@ def save(args: Args) -> None:
     kvnode snapshot save --endpoints 10.0.0.1:2379 backup.db
     kvnode snapshot save --data-dir /var/lib/kvnode backup.db       needs no quorum and no login
     """
-    from kvnode.etcd_files.saving import save as save_file
+    from kvnode.client.snapshot_download import save as save_file
 
     (path,) = positional(args, 1, "snapshot save expects one argument <filename>")
     if args.data_dir:
@@ -83,7 +83,7 @@ def save(args: Args) -> None:
 @client_command("FILE")
 def status(args: Args) -> None:
     """Checks a snapshot and shows its hash, revision, key count, size and version."""
-    from kvnode.etcd_files.source import Source
+    from kvnode.etcd_snapshot.source import Source
 
     (path,) = positional(args, 1, "snapshot status requires exactly one argument")
     out = output(args, "protobuf")
@@ -114,7 +114,7 @@ def restore(args: Args) -> None:
     each machine with the same file, --initial-cluster and revision flags. They form a new cluster,
     which no member of the old one can join. To replace one lost member, use `kvnode member add`.
     """
-    from kvnode.etcd_files.source import Source
+    from kvnode.etcd_snapshot.source import Source
 
     (path,) = positional(args, 1, "snapshot restore requires exactly one argument")
     if args.mark_compacted is False and args.bump_revision:

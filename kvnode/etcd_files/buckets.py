@@ -26,7 +26,6 @@ import json
 import re
 import struct
 from collections.abc import Iterable
-from dataclasses import dataclass
 from typing import Protocol
 
 from google.protobuf.message import DecodeError
@@ -41,8 +40,8 @@ from kvnode.base.versions import (
     ETCD_CLUSTER_VERSION,
     ETCD_STORAGE_VERSION,
     FORMAT_FIRST,
-    require_readable,
 )
+from kvnode.etcd_snapshot.heads import FORMAT_KEY, read_heads
 from kvnode.net.members import Member, decode_members, decode_table
 from kvnode.proto import auth_pb2 as authpb
 from kvnode.proto import rpc_pb2 as rpcpb
@@ -53,8 +52,6 @@ _TWO = struct.Struct("<QQ")
 _FOUR = struct.Struct("<QQQQ")
 _AT_LIMIT = 1 << 63
 _USER_NUMBER_MAX = 1 << 24      # _core/auth/grants has an array that is indexed by these numbers
-_FORMAT = b"kvnodeFormat"       # in the bucket meta, unless it is the first; etcd ignores it
-_NEWEST = tuple(map(int, ETCD_STORAGE_VERSION.split(".")[:2]))
 
 
 # --- from a store ---------------------------------------------------------------------------------
@@ -88,7 +85,7 @@ def small_buckets(txn: ReadTxn, founders: Iterable[Member]) -> dict[bytes, dict[
         b"storageVersion": ETCD_STORAGE_VERSION.encode(),
     }
     if (format := decode_table(table).format) > FORMAT_FIRST:
-        meta[_FORMAT] = _u64(format)
+        meta[FORMAT_KEY] = _u64(format)
     if compacted:
         # Without finishedCompactRev, etcd repeats the compaction when it starts.
         meta[b"scheduledCompactRev"] = _revision(compacted)
@@ -138,48 +135,6 @@ def _users(txn: ReadTxn) -> dict[bytes, dict[bytes, bytes]]:
 
 
 # --- from a file ----------------------------------------------------------------------------------
-
-
-@dataclass(frozen=True)
-class Heads:
-    """The contents of a database's meta bucket."""
-
-    index: int
-    term: int
-    revision_min: int
-    compacted: int
-    compaction_done: bool
-    version: str
-    """The storage version. It is empty for etcd 3.5, which stores none."""
-    format: int
-    """The format that was in force (base/versions)."""
-
-
-def read_heads(file: BoltReader) -> Heads:
-    """Reads the meta bucket. Errors: CorruptionError, or CallerError if it is too new."""
-    meta = file.entries(b"meta")
-    if b"key" not in file.buckets or not meta:
-        raise CorruptionError("the database lacks etcd's key or meta bucket", file.path)
-    version = meta.get(b"storageVersion", b"").decode(errors="replace")
-    try:
-        newer = bool(version) and tuple(map(int, version.split(".")[:2])) > _NEWEST
-    except ValueError:
-        raise CorruptionError(f"invalid database version {version!r}", file.path) from None
-    if newer:
-        raise CallerError(
-            f"{file.path}: etcd {version} wrote it, but this kvnode only reads databases up to "
-            f"version {ETCD_STORAGE_VERSION}; use a newer kvnode"
-        )
-    format = int.from_bytes(meta.get(_FORMAT, b"")[:8], "big") or FORMAT_FIRST
-    require_readable("the snapshot", format)
-    scheduled = int.from_bytes(meta.get(b"scheduledCompactRev", b"")[:8], "big")
-    finished = int.from_bytes(meta.get(b"finishedCompactRev", b"")[:8], "big")
-    compacted = max(scheduled, finished)
-    index = int.from_bytes(meta.get(b"consistent_index", b""), "big")
-    term = int.from_bytes(meta.get(b"term", b""), "big")
-    if max(index, term, compacted) > RESTORED_COUNTER_MAX:
-        raise CorruptionError("the index, term or compacted revision is too large", file.path)
-    return Heads(index, term, max(compacted, 1), compacted, finished == compacted, version, format)
 
 
 def decode_member(data: bytes) -> Member:

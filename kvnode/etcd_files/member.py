@@ -25,9 +25,9 @@ from pathlib import Path
 from kvnode.base.errors import CallerError, CorruptionError
 from kvnode.base.limits import MEMBERS_MAX
 from kvnode.etcd_files import membership
-from kvnode.etcd_files.buckets import read_heads
-from kvnode.etcd_files.source import Source
 from kvnode.etcd_files.wal import read_log
+from kvnode.etcd_snapshot.heads import read_heads
+from kvnode.etcd_snapshot.source import Source
 from kvnode.state.members import MemberTable
 
 _RECEIVED = re.compile(r"([0-9a-f]{16})\.snap\.db")

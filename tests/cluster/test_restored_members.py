@@ -11,7 +11,7 @@ import pytest
 
 from kvnode.cli.snapshot import restore
 from kvnode.client.client import Client
-from kvnode.etcd_files.saving import save
+from kvnode.client.snapshot_download import save
 from tests.fuzz.fuzz_bolt_reader import with_checksum
 from tests.support.cluster import Cluster, MemberNode, serving
 from tests.support.etcd_databases import database

@@ -21,8 +21,8 @@ from kvnode.base.errors import ConfigError, KvnodeError
 from kvnode.cli.main import run
 from kvnode.client.client import Client
 from kvnode.client.results import SnapshotPart
-from kvnode.etcd_files.saving import save
-from kvnode.etcd_files.source import Source
+from kvnode.client.snapshot_download import save
+from kvnode.etcd_snapshot.source import Source
 from kvnode.server.data_directory import open_data_dir
 from kvnode.server.gateway.snapshot_exports import EXPORTS_MAX
 from tests.faults.disk_faults import small_disk, why_not

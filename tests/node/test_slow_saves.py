@@ -16,7 +16,7 @@ from pathlib import Path
 import pytest
 
 from kvnode.client.client import Client
-from kvnode.etcd_files.saving import save
+from kvnode.client.snapshot_download import save
 from kvnode.proto import rpc_pb2 as rpcpb
 from kvnode.server.gateway.snapshot_exports import EXPORTS_MAX
 from tests.faults.disk_faults import fill, small_disk, why_not

@@ -15,7 +15,7 @@ import pytest
 from kvnode.base.codes import Kind
 from kvnode.cli.main import run
 from kvnode.client.client import Client
-from kvnode.etcd_files.source import Source
+from kvnode.etcd_snapshot.source import Source
 from kvnode.proto.kv_pb2 import Stamp
 from kvnode.proto.rpc_pb2 import RangeRequest, RangeResponse
 from tests.differential import runner

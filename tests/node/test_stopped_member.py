@@ -10,7 +10,7 @@ import pytest
 from kvnode.base.errors import CallerError, CompactedError
 from kvnode.base.limits import REVISION_BUMP
 from kvnode.client.client import Client
-from kvnode.etcd_files.source import Source
+from kvnode.etcd_snapshot.source import Source
 from kvnode.server.offline_snapshot import save_stopped
 from kvnode.server.quorum_recovery import read_survivor, recover
 from kvnode.storage.quarantine import write_quarantine

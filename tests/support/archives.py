@@ -16,10 +16,10 @@ from kvnode._core.storage.lmdb_store import LmdbStore
 from kvnode.backup import archiver, capture
 from kvnode.backup.archive import Archive
 from kvnode.backup.choosing import choose
-from kvnode.backup.drill import keys_of
 from kvnode.backup.periods import Period, list_periods
 from kvnode.client.client import Client
 from kvnode.client.results import KeyValue
+from kvnode.drill import keys_of
 from kvnode.etcd_files.buckets import fill_store
 from kvnode.storage.store import create_generation
 from tests.support.http_requests import ask

@@ -9,7 +9,7 @@ from collections.abc import Sequence
 from kvnode.backup.archive import Archive, Backup
 from kvnode.backup.changes import ChangeFile, cluster_of, write_changes
 from kvnode.client.client import Client
-from kvnode.etcd_files.saving import receive
+from kvnode.client.snapshot_download import receive
 from kvnode.proto import kv_pb2, rpc_pb2
 
 

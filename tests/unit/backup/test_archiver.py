@@ -324,7 +324,7 @@ def test_the_extra_backup_suffices_to_archive_and_verify() -> None:
     """--archive and a restore need two more extras. The archiver itself loads neither."""
     project = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]
     assert "kvnode[import,server]" in project["optional-dependencies"]["backup"]
-    code = "import sys, kvnode.backup.archiver, kvnode.backup.drill; print(*sys.modules)"
+    code = "import sys, kvnode.backup.archiver, kvnode.drill; print(*sys.modules)"
     loaded = subprocess.check_output([sys.executable, "-c", code], text=True, timeout=60).split()
     assert not {"kvnode.pipeline", "kvnode.server", "cryptography", "lmdb", "yaml"} & set(loaded)
 

@@ -13,13 +13,13 @@ from kvnode._core.codec.changes import ChangeBuffer
 from kvnode.backup.archive import Archive, Backup
 from kvnode.backup.changes import ChangeFile, last_file, list_timelines, write_changes
 from kvnode.backup.choosing import choose
-from kvnode.backup.drill import verify_period
 from kvnode.backup.periods import NotArchivedError, list_periods
 from kvnode.backup.pruning import prune
 from kvnode.backup.storage import Folder
 from kvnode.base.errors import CorruptionError, DecodeError, StoreReplacedError
 from kvnode.cli.main import run
 from kvnode.client.results import WatchResult
+from kvnode.drill import verify_period
 from kvnode.proto import kv_pb2, rpc_pb2
 
 TIMELINE = "0001-c"

@@ -18,10 +18,10 @@ from kvnode._core.storage.store_txn import TREE_AUTH, TREE_LEASES
 from kvnode.base.codes import Kind
 from kvnode.base.errors import CallerError, CorruptionError
 from kvnode.client.results import SnapshotPart
+from kvnode.client.snapshot_download import save
 from kvnode.etcd_files.buckets import fill_store, small_buckets
-from kvnode.etcd_files.saving import save
-from kvnode.etcd_files.source import Source
 from kvnode.etcd_files.wal import read_log
+from kvnode.etcd_snapshot.source import Source
 from kvnode.proto import rpc_pb2 as rpcpb
 from kvnode.server.restoring import new_identity, restore
 from kvnode.storage import scrub

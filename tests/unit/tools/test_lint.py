@@ -57,6 +57,23 @@ def test_core_must_not_import_upward(core: Path, suffix: str, text: str, name: s
         f"kvnode/_core/log/log{suffix}: _core/log must not import {name}"]
 
 
+@pytest.mark.parametrize(("place", "package", "name"), [
+    ("backup/a.py", "kvnode._core.mvcc.ranges", "RangeReader"),
+    ("_core/loadgen/a.pyx", "kvnode._core.state", "machine"),
+    ("_core/gateway/a.pyx", "kvnode._core.client", "forks"),
+    ("server/a.py", "kvnode._core.loadgen.tally", "Tally"),
+    ("server/a.py", "kvnode", "Client"),
+])
+def test_a_product_must_not_import_the_other(
+    core: Path, place: str, package: str, name: str
+) -> None:
+    path = core.parents[1] / place
+    path.parent.mkdir()
+    path.write_text(f"from kvnode._core.codec import messages\nfrom {package} import {name}\n")
+    assert checks.check_products() == [
+        f"kvnode/{place}: {package}.{name} belongs to the other product"]
+
+
 def test_a_new_folder_of_core_needs_a_place_in_the_order(core: Path) -> None:
     (core.rename(core.with_name("logs")) / "a.pyx").touch()
     assert checks.check_core() == ["kvnode/_core/logs/a.pyx: add logs to CORE_ORDER in "

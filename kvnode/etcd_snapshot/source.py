@@ -1,6 +1,6 @@
 """Opens an etcd database file: a snapshot with its checksum, or the file in a data directory.
 
-Callers: server/restoring, cli/snapshot, cli/pipeline.
+Callers: server/restoring, cli/snapshot, cli/pipeline, backup/.
 
 Invariant: `check` detects truncation and any changed byte.
 """
@@ -10,18 +10,15 @@ from __future__ import annotations
 import hashlib
 import os
 import stat
-from collections.abc import Callable, Iterator
 from pathlib import Path
 
 from kvnode._core.etcd_files.bolt_reader import BoltReader
 from kvnode._core.etcd_files.summary import summarize
-from kvnode.base.errors import CallerError, CorruptionError, DecodeError
+from kvnode.base.errors import CallerError, CorruptionError
 from kvnode.base.limits import MIB
-from kvnode.client.results import KeyValue
-from kvnode.etcd_files.buckets import read_heads
+from kvnode.etcd_snapshot.heads import read_heads
 
 _DIGEST_BYTES = 32
-_RECORD_OVERHEAD_BYTES = 33     # its revision, and its entry in a page
 _SECTOR_BYTES = 512      # a database's size is a multiple, so a remainder of 32 is the checksum
 
 
@@ -82,29 +79,6 @@ class Source:
             "totalSize": self.file.pages * self.file.page_bytes,
             "version": read_heads(self.file).version,
         }
-
-    def records(self, progress: Callable[[int, int], None]) -> Iterator[list[KeyValue]]:
-        """Yields all versions of all keys, the oldest first. A deletion has version 0.
-
-        `progress` receives the number of records so far, and an estimate of their total.
-        Errors: CorruptionError.
-        """
-        page: list[KeyValue] = []
-        count = size = page_end = 0
-        for revision, data, _ in self.file.walk(b"key"):
-            try:
-                page.append(record := KeyValue.decode(data))
-            except DecodeError:
-                raise CorruptionError("a record is malformed", str(self.path)) from None
-            if not record.version:      # a deletion holds only its key
-                record.mod_revision = int.from_bytes(revision[:8])
-            size += len(data) + _RECORD_OVERHEAD_BYTES
-            if size > page_end:
-                count += len(page)
-                progress(count, count * max(self.bytes, size) // size)
-                yield page
-                page, page_end = [], size + MIB
-        yield page
 
     def close(self) -> None:
         """Closes the file if it is still open."""

@@ -1,0 +1,55 @@
+"""Reads the bucket `meta` of an etcd database. etcd_files/buckets describes and writes it."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+
+from kvnode._core.etcd_files.bolt_reader import BoltReader
+from kvnode.base.errors import CallerError, CorruptionError
+from kvnode.base.limits import RESTORED_COUNTER_MAX
+from kvnode.base.versions import ETCD_STORAGE_VERSION, FORMAT_FIRST, require_readable
+
+FORMAT_KEY = b"kvnodeFormat"    # in the bucket meta, unless it is the first; etcd ignores it
+_NEWEST = tuple(map(int, ETCD_STORAGE_VERSION.split(".")[:2]))
+
+
+@dataclass(frozen=True)
+class Heads:
+    """The contents of a database's meta bucket."""
+
+    index: int
+    term: int
+    revision_min: int
+    compacted: int
+    compaction_done: bool
+    version: str
+    """The storage version. It is empty for etcd 3.5, which stores none."""
+    format: int
+    """The format that was in force (base/versions)."""
+
+
+def read_heads(file: BoltReader) -> Heads:
+    """Reads the meta bucket. Errors: CorruptionError, or CallerError if it is too new."""
+    meta = file.entries(b"meta")
+    if b"key" not in file.buckets or not meta:
+        raise CorruptionError("the database lacks etcd's key or meta bucket", file.path)
+    version = meta.get(b"storageVersion", b"").decode(errors="replace")
+    try:
+        newer = bool(version) and tuple(map(int, version.split(".")[:2])) > _NEWEST
+    except ValueError:
+        raise CorruptionError(f"invalid database version {version!r}", file.path) from None
+    if newer:
+        raise CallerError(
+            f"{file.path}: etcd {version} wrote it, but this kvnode only reads databases up to "
+            f"version {ETCD_STORAGE_VERSION}; use a newer kvnode"
+        )
+    format = int.from_bytes(meta.get(FORMAT_KEY, b"")[:8], "big") or FORMAT_FIRST
+    require_readable("the snapshot", format)
+    scheduled = int.from_bytes(meta.get(b"scheduledCompactRev", b"")[:8], "big")
+    finished = int.from_bytes(meta.get(b"finishedCompactRev", b"")[:8], "big")
+    compacted = max(scheduled, finished)
+    index = int.from_bytes(meta.get(b"consistent_index", b""), "big")
+    term = int.from_bytes(meta.get(b"term", b""), "big")
+    if max(index, term, compacted) > RESTORED_COUNTER_MAX:
+        raise CorruptionError("the index, term or compacted revision is too large", file.path)
+    return Heads(index, term, max(compacted, 1), compacted, finished == compacted, version, format)
