@@ -32,7 +32,7 @@ from kvnode.backup.changes import ChangeFile, cluster_of, last_file, list_timeli
 from kvnode.backup.periods import listed_snapshots
 from kvnode.backup.pruning import prune
 from kvnode.base.backoff import Backoff
-from kvnode.base.clock import random_u64
+from kvnode.base.clock import random_fraction
 from kvnode.base.errors import CompactedError, KvnodeError, StoreReplacedError, UnavailableError
 from kvnode.client.client import Client
 from kvnode.client.threads import in_thread
@@ -110,7 +110,7 @@ class Archiver:
             attempt += 1
             failures = failures + 1 if stored_at == self._stored_at else 0
             if failures:
-                await asyncio.sleep(backoff.pause(failures - 1, random_u64()))
+                await asyncio.sleep(backoff.pause(failures - 1, random_fraction()))
 
     async def _follow(self, client: WatchClient, failures: int) -> None:
         """Runs one capture. Errors: the client's, the storage's."""
@@ -169,7 +169,7 @@ class Archiver:
             except (KvnodeError, OSError) as error:
                 attempt += 1
                 failures = failures + 1 if time.monotonic() < started + PRUNE_SECONDS else 1
-                pause = backoff.pause(failures, random_u64())
+                pause = backoff.pause(failures, random_fraction())
                 if not self._stopped:
                     self._log(f"snapshots and pruning wait for {pause:.1f}s: {error}")
                 self._rest(timeline, pause)

@@ -31,7 +31,7 @@ from kvnode.backup.archive import Archive
 from kvnode.backup.changes import ChangeFile, hour_now, write_changes
 from kvnode.backup.job import NO_KEY
 from kvnode.base.backoff import Backoff
-from kvnode.base.clock import random_u64
+from kvnode.base.clock import random_fraction
 from kvnode.base.codes import Kind
 from kvnode.base.errors import DiskError, KvnodeError, StoreReplacedError, UnavailableError
 from kvnode.base.limits import MIB
@@ -258,7 +258,7 @@ class ChangeCapture:
                     partial(write_changes, self._archive, file, data, leases))
                 break
             except (DiskError, OSError) as error:
-                pause = Backoff(TICK_SECONDS, RETRY_SECONDS_MAX).pause(failures, random_u64())
+                pause = Backoff(TICK_SECONDS, RETRY_SECONDS_MAX).pause(failures, random_fraction())
                 self._log(f"the changes can't be stored, the next try is in {pause:.1f}s: {error}")
                 await asyncio.sleep(pause)
         if before.name and before.is_empty and not file.late:

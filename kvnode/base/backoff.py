@@ -17,6 +17,9 @@ class Backoff(NamedTuple):
         """Returns the full time of a step. Use it for timeouts, which must not end early."""
         return min(self.first * 2.0 ** min(step, _DOUBLINGS_MAX), self.longest)
 
-    def pause(self, step: int, random_u64: int) -> float:
-        """Returns between half and all of `limit`, so that clients don't retry together."""
-        return self.limit(step) * (1 - random_u64 / 2**64 / 2)
+    def pause(self, step: int, jitter: float) -> float:
+        """Returns between half and all of `limit`, so that clients don't retry together.
+
+        jitter: a new random number from 0 to 1, such as `clock.random_fraction()`.
+        """
+        return self.limit(step) * (1 - jitter / 2)

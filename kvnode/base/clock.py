@@ -19,3 +19,8 @@ def wall_us() -> int:
 def random_u64() -> int:
     """Returns a random ID from 1 to 2**63 - 1, so it is never 0 and fits a signed field."""
     return int.from_bytes(os.urandom(8), "little") >> 1 or 1
+
+
+def random_fraction() -> float:
+    """Returns a number from 0 to 1. It ignores `random.seed`, which many programs call."""
+    return int.from_bytes(os.urandom(4), "little") / 2**32

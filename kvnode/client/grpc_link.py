@@ -24,7 +24,7 @@ from typing import Any
 from kvnode._core.client.grpc_calls import LOST, UNPROCESSED
 from kvnode._core.codec.messages import decode_fields
 from kvnode.base.backoff import Backoff
-from kvnode.base.clock import random_u64
+from kvnode.base.clock import random_fraction
 from kvnode.base.codes import AGAIN, MAYBE, REQUESTS, Code, Grpc, Kind
 from kvnode.base.errors import AppliedError, CallerError, RequestError
 from kvnode.client import messages
@@ -241,7 +241,7 @@ class GrpcLink(Link):
         self._failures += 1
         rounds, rest = divmod(self._failures, len(self._addresses))
         if rest == 0 and rounds > 1:
-            self._resume_at = now + BACKOFF.pause(rounds - 2, random_u64())
+            self._resume_at = now + BACKOFF.pause(rounds - 2, random_fraction())
             self._outage.note(now, reason)
 
     # --- connections ------------------------------------------------------------------------------

@@ -30,7 +30,7 @@ from collections.abc import Sequence
 from typing import Any
 
 from kvnode.base.backoff import Backoff
-from kvnode.base.clock import random_u64
+from kvnode.base.clock import random_fraction
 from kvnode.base.codes import AGAIN, MAYBE, STATUS, Code, Kind
 from kvnode.base.errors import (
     CallerError,
@@ -630,4 +630,4 @@ class NativeLink(Link):
             self._needs_session = any(one.kind in WRITES for one in self._queue)
 
     def _back_off(self, failures: int) -> None:
-        self._resume_at = self.loop.time() + BACKOFF.pause(max(failures - 1, 0), random_u64())
+        self._resume_at = self.loop.time() + BACKOFF.pause(max(failures - 1, 0), random_fraction())

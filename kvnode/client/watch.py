@@ -25,7 +25,7 @@ from typing import Any, Self
 from weakref import WeakValueDictionary
 
 from kvnode.base.backoff import Backoff
-from kvnode.base.clock import random_u64
+from kvnode.base.clock import random_fraction
 from kvnode.base.codes import STATUS, Grpc, Kind
 from kvnode.base.errors import (
     CallerError,
@@ -125,7 +125,7 @@ class WatchStream:
                 await self._follow(await self.link.stream(Kind.WATCH))
             if loop.time() - started > 1:
                 failures = 0
-            await asyncio.sleep(BACKOFF.pause(failures - 1, random_u64()) if failures else 0)
+            await asyncio.sleep(BACKOFF.pause(failures - 1, random_fraction()) if failures else 0)
             failures += 1
 
     async def _follow(self, stream: Stream) -> None:

@@ -25,7 +25,7 @@ from collections.abc import Iterable
 from typing import TYPE_CHECKING, NamedTuple
 
 from kvnode.base.backoff import Backoff
-from kvnode.base.clock import random_u64
+from kvnode.base.clock import random_fraction
 from kvnode.base.config import Config
 from kvnode.base.errors import ConfigError, UnavailableError, UncertainError
 from kvnode.base.ports import SCHEMES, Address, has_tls, parse_url
@@ -123,7 +123,7 @@ def by_service(config: Config) -> list[Found]:
             except (UnavailableError, UncertainError) as error:     # `register` reads first
                 log.warning(f"the discovery service does not respond: {error}")
                 failures += 1
-            time.sleep(BACKOFF.pause(failures, random_u64()))
+            time.sleep(BACKOFF.pause(failures, random_fraction()))
 
 
 def register(client: Client, config: Config) -> list[Found]:

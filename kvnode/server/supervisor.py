@@ -48,7 +48,7 @@ from kvnode._core.shared import meters, metrics
 from kvnode._core.shared.counters import APPLIED, OTHERS, QUARANTINE, SharedCounters
 from kvnode.base import failpoint
 from kvnode.base.backoff import Backoff
-from kvnode.base.clock import random_u64
+from kvnode.base.clock import random_fraction
 from kvnode.base.config import Config
 from kvnode.base.config_loading import without_secrets
 from kvnode.base.curve_keys import read_keys
@@ -116,7 +116,7 @@ class Child:
         """Returns the seconds to wait after a crash: none if the process had run for long."""
         if now - self.start_at >= RESTARTS_SECONDS:
             self.crashes = 0
-        pause = BACKOFF.pause(self.crashes - 1, random_u64()) if self.crashes else 0.0
+        pause = BACKOFF.pause(self.crashes - 1, random_fraction()) if self.crashes else 0.0
         self.crashes += 1
         return pause
 

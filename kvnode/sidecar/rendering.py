@@ -22,7 +22,7 @@ from pathlib import Path
 
 from kvnode.base.atomic_file import atomic_file, sync_and_close
 from kvnode.base.backoff import Backoff
-from kvnode.base.clock import random_u64
+from kvnode.base.clock import random_fraction
 from kvnode.base.errors import CallerError
 from kvnode.client.mirror import REFRESH_SECONDS
 from kvnode.client.shell import CommandError, run_action, run_check
@@ -79,7 +79,7 @@ class RenderedFile:
                 await self.update(feed)
             except CallerError as error:
                 _log.error("Error: %s", error)
-                pause = BACKOFF.pause(failures, random_u64())
+                pause = BACKOFF.pause(failures, random_fraction())
                 failures += 1
             else:
                 if failures:

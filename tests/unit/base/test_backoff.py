@@ -8,4 +8,4 @@ def test_the_limit_doubles_up_to_the_longest() -> None:
 
 
 def test_the_longest_pause_has_jitter_too() -> None:
-    assert [Backoff(1, 8).pause(99, number) for number in (0, 2**63, 2**64 - 1)] == [8, 6, 4]
+    assert [Backoff(1, 8).pause(99, jitter) for jitter in (0, 0.5, 1)] == [8, 6, 4]
