@@ -7,7 +7,7 @@ A *timeline* is a run of one cluster's revisions that the archiver has seen with
 has a new number, and its own snapshots, whose manifests name it.
 
 A file holds the revisions FIRST to LAST, which were written from START to END, in milliseconds
-since 1970. An *empty* file has no revisions (FIRST is LAST + 1). It says that LAST was still the
+since 1970. An *empty file* has no revisions (FIRST is LAST + 1). It says that LAST was still the
 newest at END. FINGERPRINT identifies the events of LAST, so that an archiver can tell whether a
 cluster continues this timeline. `late` says that the times are those of a delayed arrival from
 etcd. WRITER is random, and keeps two archivers apart.

@@ -1,4 +1,4 @@
-"""The rules that a binding can break. A test checks that each is a quotation from its page."""
+"""The rules that a binding can break. Each is a quotation from its page."""
 
 from __future__ import annotations
 

@@ -188,9 +188,9 @@ cdef class WatchStream:
                       and (deleted or previous.version == record.version - 1)):
                 self.tally.wrong(self.number, "an event has the wrong previous value")
         watch.revision = record.revision
-        watch.checksum += self.keys.checksum_of(self.keys.id_of(record.key), record.revision,
-                                                0 if deleted else self.keys.stamp_of(
-                                                    record.value) or 1)
+        watch.checksum += self.keys.checksum_of(
+            self.keys.id_of(record.key), record.revision,
+            0 if deleted else self.keys.stamp_of(record.value) or 1)
 
     def finish(self, int64_t now):
         """Compares what each watch saw with the acknowledged changes."""
