@@ -6,7 +6,7 @@ After reading, durations are in seconds, sizes in bytes, and rates per second.
 from __future__ import annotations
 
 import re
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from math import ceil
 from pathlib import Path
 from typing import Annotated, Any
@@ -126,7 +126,7 @@ _KINDS_WITH = {"txn_ops": ("batch", "swap"), "limit": ("range", "list"), "serial
                "keys_only": READS, "physical": ("compact",)}
 """The fields of an operation that only some kinds have."""
 
-_PARSERS = {
+_PARSERS: dict[str, Callable[[Any], float]] = {
     **dict.fromkeys(("duration", "warm_up", "every", "progress_every"), parse_duration),
     **dict.fromkeys(("key_size", "value_size", "max_written"), parse_size),
 }
