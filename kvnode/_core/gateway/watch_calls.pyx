@@ -2,7 +2,7 @@
 """The Watch method: passes the clients' requests to the hub and responds as etcd does.
 
 A request is validated when it arrives and then waits in its stream's inbox. The gateway calls
-`turn` after its other work, with a new snapshot. So a watch created after a write was acknowledged
+`turn()` after its other work, with a new snapshot. So a watch created after an acknowledged write
 starts after that write, whichever gateway acknowledged it.
 
 Invariants:

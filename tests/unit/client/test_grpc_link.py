@@ -9,6 +9,7 @@ import sys
 import time
 import tracemalloc
 from collections.abc import Callable, Iterator
+from itertools import pairwise
 from typing import Any
 
 import pytest
@@ -215,7 +216,10 @@ def test_members_are_down_for_ten_minutes(
     with Client("http://a:1,http://b:1", timeout=None) as client:
         client.put("k", "v")
     assert 600 <= now < 601.1
-    assert len(tried) < 1300 and len([at for at in tried if at < 1]) > 6
+    assert len([at for at in tried if at < 1]) > 6
+    pauses = [b - a for a, b in pairwise(sorted(set(tried))) if a > 2]
+    assert 0.499 < min(pauses) < 0.6 and 0.9 < max(pauses) < 1.001      # 1 s, with jitter
+    assert len(tried) < 2 * len(pauses) + 20
     assert 1 <= len(caplog.records) <= 5
 
 
