@@ -41,7 +41,7 @@ if TYPE_CHECKING:
     from kvnode.cli.pipeline_output import Display
     from kvnode.client.client import Client
     from kvnode.pipeline import Files, Plan, Result, Usage
-    from kvnode.pipeline.archives import Archive
+    from kvnode.pipeline.archives import RecordedPast
 
 _CALL_SECONDS = 30.0
 _A_WHEN = "a revision, or a time such as 2027-01-05T12:00Z or 2h (ago)"
@@ -386,16 +386,17 @@ def du(args: Args) -> None:
 
 
 def _snapshot_usage(path: str, display: Display, options: dict[str, Any]) -> Usage:
-    from kvnode.etcd_files.buckets import read_heads
-    from kvnode.etcd_files.source import Source
+    from kvnode.etcd_snapshot.heads import read_heads
+    from kvnode.etcd_snapshot.source import Source
     from kvnode.pipeline.disk_usage import usage_of_records
+    from kvnode.pipeline.snapshot_records import read_records
 
     with closing(Source(path)) as source:
         if source.has_checksum:
             display.progress("checking", 0, None)
             source.check()
         return usage_of_records(
-            source.records(partial(display.progress, "reading")),
+            read_records(source, partial(display.progress, "reading")),
             compacted=read_heads(source.file).compacted, progress=display.progress, **options)
 
 
@@ -427,7 +428,7 @@ def _session(args: Args) -> Iterator[tuple[Client, Display]]:
 
 
 @contextmanager
-def _reading(args: Args) -> Iterator[tuple[Client | Archive, Display]]:
+def _reading(args: Args) -> Iterator[tuple[Client | RecordedPast, Display]]:
     """Like `_session`, but opens --archive instead of a connection if it is given."""
     with _display(args) as display, ExitStack() as stack:
         archive = open_source(args, display.progress)
@@ -467,7 +468,7 @@ def _parse_revisions(text: str) -> range:
 
 
 def _plan_import(
-    args: Args, client: Client | Archive, display: Display, revision: When = 0
+    args: Args, client: Client | RecordedPast, display: Display, revision: When = 0
 ) -> Plan:
     from kvnode import pipeline
 

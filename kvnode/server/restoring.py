@@ -27,16 +27,18 @@ from pathlib import Path
 from kvnode._core.state.machine import Machine
 from kvnode._core.storage.lmdb_store import LmdbStore
 from kvnode._core.storage.store_txn import TREE_META, WriteTxn
+from kvnode.base.atomic_file import fsync_dir
 from kvnode.base.config_loading import load_config
 from kvnode.base.errors import CallerError, DiskError
 from kvnode.base.folders import names_in
 from kvnode.base.ids import MemberID
 from kvnode.base.limits import QUOTA_BYTES_DEFAULT, SEGMENT_BYTES_DEFAULT
-from kvnode.etcd_files.buckets import Changes, fill_store, read_heads
+from kvnode.etcd_files.buckets import Changes, fill_store
 from kvnode.etcd_files.member import EtcdMember
 from kvnode.etcd_files.replay import replay
-from kvnode.etcd_files.source import Source
 from kvnode.etcd_files.wal import Entry
+from kvnode.etcd_snapshot.heads import read_heads
+from kvnode.etcd_snapshot.source import Source
 from kvnode.net.members import Member
 from kvnode.raft.configuration import Configuration, encode_configuration
 from kvnode.server.data_directory import UNFINISHED, link_log, lock, record_format
@@ -45,7 +47,6 @@ from kvnode.server.identity import Identity, found_cluster, write_identity
 from kvnode.server.process import Founder, Layout
 from kvnode.state.members import MemberTable
 from kvnode.storage.disk_space import DiskSpace
-from kvnode.storage.files import fsync_dir
 from kvnode.storage.layout import set_current
 from kvnode.storage.log.log import Log
 from kvnode.storage.log.state import LogState

@@ -47,6 +47,8 @@ import setproctitle
 from kvnode._core.shared import meters, metrics
 from kvnode._core.shared.counters import APPLIED, OTHERS, QUARANTINE, SharedCounters
 from kvnode.base import failpoint
+from kvnode.base.backoff import Backoff
+from kvnode.base.clock import random_fraction
 from kvnode.base.config import Config
 from kvnode.base.config_loading import without_secrets
 from kvnode.base.curve_keys import read_keys
@@ -78,7 +80,7 @@ from kvnode.server.process import (
 )
 from kvnode.server.service_manager import ServiceManager
 from kvnode.storage.layout import refuse_other_format
-from kvnode.storage.quarantine import write_mark
+from kvnode.storage.quarantine import write_quarantine
 from kvnode.storage.reader_tables import create_files, names_of
 from kvnode.storage.reserve_file import START_BYTES, ReserveFile
 
@@ -88,8 +90,7 @@ STOP_SECONDS = 5.0
 RESTARTS_MAX = 6
 RESTARTS_SECONDS = 10.0
 FAULTS_MAX = 3
-PAUSE_SECONDS_MIN = 0.05
-PAUSE_SECONDS_MAX = 5.0
+BACKOFF = Backoff(0.05, 5.0)
 EXPOSED = ("gateway", "relay")
 NO_FAILURES = (-signal.SIGKILL, EXIT_NO_SPACE, EXIT_AGAIN)
 """SIGKILL comes from an operator or the OOM killer, and a full disk may have space again later."""
@@ -108,12 +109,15 @@ class Child:
     faults: int = 0
     start_at: float = 0.0
     """When the process was started, or will be if there is none."""
-    next_pause_seconds: float = 0.0
+    crashes: int = 0
+    """The crashes since the process last ran for long."""
 
     def back_off(self, now: float) -> float:
         """Returns the seconds to wait after a crash: none if the process had run for long."""
-        pause = self.next_pause_seconds if now - self.start_at < RESTARTS_SECONDS else 0.0
-        self.next_pause_seconds = min(max(2 * pause, PAUSE_SECONDS_MIN), PAUSE_SECONDS_MAX)
+        if now - self.start_at >= RESTARTS_SECONDS:
+            self.crashes = 0
+        pause = BACKOFF.pause(self.crashes - 1, random_fraction()) if self.crashes else 0.0
+        self.crashes += 1
         return pause
 
     @property
@@ -207,9 +211,9 @@ class Supervisor:
         meters.create(self.layout.counters, config.gateways)
         meters.attach(self.layout.counters, meters.SUPERVISOR)
         if config.auth_token != "simple":
-            from kvnode.server.gateway.jwt_tokens import Keys, parse_options
+            from kvnode.server.gateway.jwt_tokens import JwtKeys, parse_options
 
-            Keys(parse_options(config.auth_token))
+            JwtKeys(parse_options(config.auth_token))
         for path in filter(None, (config.zmq_key_file, config.zmq_allowed_keys_file)):
             read_keys(path)   # Report unusable keys before any child starts.
         # The supervisor owns the listening sockets. So a gateway's restart refuses no connection,
@@ -364,7 +368,7 @@ class Supervisor:
         if status == -signal.SIGKILL and self.config.memory_limit_bytes:
             fields["hint"] = "the node may have reached its memory limit: see docs/sizing.md"
         log.warning("a process died, starting it again",
-                    extra={"fields": fields | {"pause-seconds": pause}})
+                    extra={"fields": fields | {"pause-seconds": round(pause, 3)}})
         metrics.RESTARTS.add()
         failpoint.hit("death")
 
@@ -408,10 +412,10 @@ class Supervisor:
         log.error(f"this member goes into quarantine: {why}")
         self.counters.set(QUARANTINE, 1)
         try:
-            write_mark(self.layout.state, self.counters.get(APPLIED), why)
+            write_quarantine(self.layout.state, self.counters.get(APPLIED), why)
         except (DiskError, OSError) as error:
-            # The next applier sees the counter without a marker, and writes the marker.
-            log.error(f"can't write the quarantine marker: {error}")
+            # The next applier sees the counter without a quarantine file, and writes it.
+            log.error(f"can't write the quarantine file: {error}")
         for other in self.children:
             other.faults = 0
             other.deaths.clear()

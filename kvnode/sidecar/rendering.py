@@ -1,11 +1,11 @@
 """Keeps a file current: renders a revision, checks the result, replaces the file, and reloads.
 
-Caller: cli/follow.
+Caller: cli/sidecar.
 
 Invariants:
   1. The file is replaced only by a whole revision that has rendered and passed the check.
-  2. A reload is due from before the file is replaced until the command succeeds. A marker beside
-     the file records that, so it also holds across a restart.
+  2. A reload is due from before the file is replaced until the command succeeds. An empty file
+     beside it records that, so it also holds across a restart.
 """
 
 from __future__ import annotations
@@ -20,16 +20,18 @@ from errno import EBUSY
 from functools import partial
 from pathlib import Path
 
+from kvnode.base.atomic_file import atomic_file, sync_and_close
+from kvnode.base.backoff import Backoff
+from kvnode.base.clock import random_fraction
 from kvnode.base.errors import CallerError
-from kvnode.base.staged_file import staged_file
 from kvnode.client.mirror import REFRESH_SECONDS
 from kvnode.client.shell import CommandError, run_action, run_check
 from kvnode.client.threads import in_thread
-from kvnode.follow.feed import Feed
-from kvnode.follow.template import Template
+from kvnode.sidecar.feed import Feed
+from kvnode.sidecar.template import Template
 
 PLACEHOLDER = "{file}"
-PAUSE_SECONDS = 1.0, 30.0
+BACKOFF = Backoff(1.0, 30.0)
 """The first and the longest pause before a failure is retried without a change of the keys."""
 
 _log = logging.getLogger("kvnode")
@@ -59,35 +61,34 @@ class RenderedFile:
         except (CallerError, OSError) as error:
             failures.append(f"{self.path} was not updated to revision {revision}: {_cause(error)}")
         try:
-            if self.reload and os.path.exists(self._marker):
+            if self.reload and os.path.exists(self._reload_due):
                 await run_action(_with_path(self.reload, str(self.path)), self.seconds)
-                self._marker.unlink(missing_ok=True)
+                self._reload_due.unlink(missing_ok=True)
         except CommandError as error:
             failures.append(f"{self.path} was replaced, but the reload {error}")
         except OSError as error:
-            failures.append(f"cannot remove {self._marker}: {error.strerror}")
+            failures.append(f"cannot remove {self._reload_due}: {error.strerror}")
         if failures:
             raise CallerError("; ".join(failures))
 
     async def follow(self, feed: Feed, settle: float) -> None:
         """Calls `update` after each change, and again after a failure, until it is cancelled."""
-        pause = PAUSE_SECONDS[0]
-        failed = False
+        failures = 0
         while True:
             try:
                 await self.update(feed)
             except CallerError as error:
                 _log.error("Error: %s", error)
-                pause = min(2 * pause, PAUSE_SECONDS[1]) if failed else PAUSE_SECONDS[0]
-                failed = True
+                pause = BACKOFF.pause(failures, random_fraction())
+                failures += 1
             else:
-                if failed:
+                if failures:
                     _log.info("%s is in order again", self.path)
-                pause, failed = REFRESH_SECONDS, False
+                pause, failures = REFRESH_SECONDS, 0
             await feed.wait_change(pause, settle)
 
     @property
-    def _marker(self) -> Path:
+    def _reload_due(self) -> Path:
         path = Path(os.path.realpath(self.path))
         return path.with_name(f".{path.name}.reload")
 
@@ -108,9 +109,12 @@ class RenderedFile:
         await feed.accept(contents)
 
     async def _replace(self, data: bytes) -> None:
-        path, was_due = os.path.realpath(self.path), self._marker.exists()
+        path, was_due = os.path.realpath(self.path), self._reload_due.exists()
         try:
-            with staged_file(path, data) as staged:
+            with atomic_file(path, shared=True) as file:
+                file.write(data)
+                sync_and_close(file)    # the check may execute it
+                staged = file.name
                 with suppress(FileNotFoundError):
                     _copy_access(path, staged)
                 if self.mode is not None:
@@ -118,10 +122,10 @@ class RenderedFile:
                 if self.check:
                     await run_check(_with_path(self.check, staged), self.seconds)
                 if self.reload:
-                    self._marker.touch()
+                    self._reload_due.touch()
         except OSError:
             if not was_due and not self._holds(data):
-                self._marker.unlink(missing_ok=True)
+                self._reload_due.unlink(missing_ok=True)
             raise
 
 
