@@ -46,7 +46,7 @@ import setproctitle
 
 from kvnode._core.shared import meters, metrics
 from kvnode._core.shared.counters import APPLIED, OTHERS, QUARANTINE, SharedCounters
-from kvnode.base import failpoint
+from kvnode.base import failpoint, open_files
 from kvnode.base.config import Config
 from kvnode.base.config_loading import without_secrets
 from kvnode.base.curve_keys import read_keys
@@ -547,6 +547,7 @@ def run(config: Config, warnings: Sequence[str] = ()) -> int:
         log.warning(text)
     failpoint.arm("supervisor")
     _set_title(config)
+    open_files.raise_limit()
     try:
         check_libzmq()
         node = Supervisor(config)

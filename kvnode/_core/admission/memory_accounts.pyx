@@ -30,6 +30,7 @@ from kvnode._core.shared.meters cimport meter_now_ns
 
 from kvnode._core.shared.connection_errors import log
 from kvnode.base.limits import CLIENT_BYTES_DEFAULT, CLIENTS_BYTES_DEFAULT, PENDING_BYTES_MAX
+from kvnode.base.open_files import has_room_for_client
 from kvnode.base.sources import address_of
 
 cdef enum:
@@ -129,7 +130,7 @@ cdef class MemoryAccounts:
     def can_connect(self) -> bool:
         """Returns whether there is room for another connection, and warns if not."""
         if self.fixed_bytes < self.all_max - self.all_max // 4:
-            return True
+            return has_room_for_client()
         log.warning("there are too many connections: raise --max-all-clients-bytes to accept more")
         return False
 

@@ -20,7 +20,9 @@ Invariants:
 from __future__ import annotations
 
 import asyncio
+import errno
 import logging
+import os
 from functools import cached_property
 from typing import Any
 
@@ -32,6 +34,8 @@ from kvnode.api.http.asgi import App
 from kvnode.api.http.site import Site
 
 log = logging.getLogger("gateway")
+
+LOAD_AGAIN_SECONDS = 0.1
 
 
 class HttpServer:
@@ -46,17 +50,25 @@ class HttpServer:
     @cached_property
     def app(self) -> asyncio.Task[App | None]:
         """The application, or None if it can't be loaded. The first access starts loading it."""
-        return spawn(asyncio.to_thread(self._load))
+        return spawn(self._load())
 
-    def _load(self) -> App | None:
-        try:
-            from kvnode.api.http import application, http1
+    async def _load(self) -> App | None:
+        while True:
+            try:
+                return await asyncio.to_thread(self._import_application)
+            except Exception as error:
+                # Native clients can take all descriptors for a moment. An ImportError has no errno.
+                if os.strerror(errno.EMFILE) not in str(error):
+                    log.exception(
+                        "HTTP and JSON are unavailable because their modules failed to load")
+                    return None
+            await asyncio.sleep(LOAD_AGAIN_SECONDS)
 
-            self.protocol = http1.Connection
-            return application.Application(self.site, self.metrics_only)
-        except Exception:
-            log.exception("HTTP and JSON are unavailable because their modules failed to load")
-            return None
+    def _import_application(self) -> App:
+        from kvnode.api.http import application, http1
+
+        self.protocol = http1.Connection
+        return application.Application(self.site, self.metrics_only)
 
     def on_connection(self, transport: asyncio.Transport, first: bytes) -> None:
         """Take over an HTTP/1.1 connection from which `first` has already been read."""
