@@ -242,9 +242,8 @@ def public(target: T) -> T:
     """Decorates a function, or each public method of a class. See the module's docstring."""
     if isinstance(target, type):
         for name, method in list(vars(target).items()):
-            if isinstance(method, FunctionType) and not (
-                name.startswith("_") or hasattr(method, "__wrapped__")
-            ):
+            decorated = hasattr(method, "__wrapped__") or hasattr(method, "__signature__")
+            if isinstance(method, FunctionType) and not name.startswith("_") and not decorated:
                 setattr(target, name, public(method))
         return target
     function: Any = target

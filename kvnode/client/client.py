@@ -13,6 +13,7 @@ from __future__ import annotations
 
 from contextlib import suppress
 from functools import partial, wraps
+from inspect import signature
 from typing import TYPE_CHECKING
 
 from kvnode._core.client.forks import current_process
@@ -59,6 +60,9 @@ def _blocking(
         checked = check((self._async, *args), kwargs)
         return self._background.run(partial(unchecked, *checked, **kwargs))
 
+    # Since Python 3.13, unittest.mock follows __wrapped__, and would find a coroutine function.
+    del run.__wrapped__
+    run.__signature__ = signature(unchecked)  # type: ignore[attr-defined]
     return run
 
 

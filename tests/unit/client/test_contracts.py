@@ -4,12 +4,14 @@ from __future__ import annotations
 
 import asyncio
 import gc
+import inspect
 import queue
 import socket
 import threading
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 import uvloop
@@ -189,3 +191,11 @@ def test_a_burst_is_sent_in_parts_before_its_turn_ends(node: Node) -> None:
             assert len({put.revision for put in await puts}) == 1000
 
     asyncio.run(case())
+
+
+def test_a_mock_of_the_client_has_blocking_methods() -> None:
+    assert not isinstance(Mock(spec=Client).get, AsyncMock)
+    assert isinstance(Mock(spec=AsyncClient).get, AsyncMock)
+    assert inspect.signature(Client.get) == inspect.signature(AsyncClient.get)
+    for name, method in vars(Client).items():       # as unittest.mock does since Python 3.13
+        assert not inspect.iscoroutinefunction(inspect.unwrap(method)), name
