@@ -16,7 +16,7 @@ from kvnode.cli.cluster_view import human_bytes
 from kvnode.cli.printing import discard_output, report, write_line
 from kvnode.client.results import KeyValue, Stamp
 from kvnode.pipeline import Change, Exported, History, Plan, Result, Size, Summary, Usage, stamps
-from kvnode.pipeline.keys import printable
+from kvnode.pipeline.keys import common_length, printable
 
 _SIGNS = {"added": "+", "changed": "~", "deleted": "-"}
 _COLOURS = {"+": 32, "~": 33, "-": 31}
@@ -234,7 +234,7 @@ def _value_lines(change: Change) -> Iterator[tuple[str, str]]:
 
     old, new = quoted_lines(change.previous), quoted_lines(change.value)
     if len(old) * len(new) > _DIFF_PAIRS_MAX:
-        same = len(os.path.commonprefix([old, new]))  # noqa: RUF071
+        same = common_length(old, new)
         old, new = old[same:], new[same:]
         while old and new and old[-1] == new[-1]:
             del old[-1], new[-1]

@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import operator
 import re
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
+from itertools import takewhile
 
 from kvnode.client.messages import Data, as_bytes
 from kvnode.pipeline.errors import PipelineError, one_line
@@ -69,3 +71,8 @@ def _spellings(pattern: bytes) -> list[bytes]:
     if not pattern or pattern.endswith((b"/", b"*")):
         return [pattern + b"*"]
     return [pattern, pattern + b"/*"]
+
+
+def common_length(first: Sequence[object], second: Sequence[object]) -> int:
+    """Returns the length of the longest start that both sequences share."""
+    return sum(takewhile(bool, map(operator.eq, first, second)))

@@ -13,7 +13,6 @@ Invariants:
 
 from __future__ import annotations
 
-import os
 import time
 from collections import deque
 from collections.abc import Iterator, Sequence
@@ -39,7 +38,7 @@ from kvnode.client.messages import RangeGuard
 from kvnode.pipeline.changes import Change, Result, Summary, count_changes
 from kvnode.pipeline.comparison import Comparison
 from kvnode.pipeline.errors import ConflictError, PipelineError
-from kvnode.pipeline.keys import Exclusions
+from kvnode.pipeline.keys import Exclusions, common_length
 from kvnode.pipeline.lost_writes import find_write
 from kvnode.pipeline.progress import Progress
 
@@ -85,7 +84,8 @@ class Writer:
         with self._lock:
             self._finished = True
             revisions = sorted(self._revisions)
-            start = os.path.commonprefix(self._outer_keys) or b""  # noqa: RUF071
+            first, last = min(self._outer_keys, default=b""), max(self._outer_keys, default=b"")
+            start = first[:common_length(first, last)]
             return Result(
                 **vars(deepcopy(self.written)), unchanged=unchanged, unknown=self._unknown,
                 revisions=revisions, revision=revisions[-1] if revisions else compared_at,
