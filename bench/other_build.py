@@ -27,7 +27,10 @@ def checkout(source: str) -> Path:
 
 def describe(folder: Path) -> str:
     """Names the commit of a checkout, and says if its files were changed."""
-    return _git(folder, "describe", "--always", "--dirty")
+    try:
+        return _git(folder, "describe", "--always", "--dirty")
+    except (FileNotFoundError, subprocess.CalledProcessError):      # no Git, or no checkout
+        return "unknown"
 
 
 def switch_to(folder: Path, node: Node) -> None:

@@ -157,7 +157,7 @@ def check_lock() -> list[str]:
     lock = (ROOT / "uv.lock").read_text()
     hosts = set(re.findall(r'(?:url|registry) = "(?:\w+://)?(/?[^/"]*)', lock))
     foreign = sorted(hosts - {"pypi.org", "files.pythonhosted.org"})
-    return tool("uv", "lock", "--check", "--offline") + [
+    return tool("uv", "lock", "--check", "--offline", f"--python={sys.executable}") + [
         f"uv.lock names {host}, but must name only PyPI" for host in foreign
     ]
 

@@ -75,12 +75,12 @@ python=.venv/bin/python
 missing=
 if command -v "$python" >/dev/null; then
   check_python_version
-  "$python" -c 'import ensurepip, venv' 2>/dev/null || missing="$missing python3-venv"
+  minor=$("$python" -c 'import sys; print(sys.version_info.minor)')
+  "$python" -c 'import ensurepip, venv' 2>/dev/null || missing="$missing python3.$minor-venv"
   headers=$("$python" -c 'import sysconfig; print(sysconfig.get_path("include"))')
-  [ -e "$headers/Python.h" ] || missing="$missing python3-dev"
+  [ -e "$headers/Python.h" ] || missing="$missing python3.$minor-dev"
   # If lmdb has no wheel for this Python, it is built from source, which needs patch.
-  tag=$("$python" -c 'import sys; print("cp%d%d" % sys.version_info[:2])')
-  grep -q "/lmdb-.*-$tag-" uv.lock || command -v patch >/dev/null || missing="$missing patch"
+  grep -q "/lmdb-.*-cp3$minor-" uv.lock || command -v patch >/dev/null || missing="$missing patch"
 elif [ "$python" = python3 ]; then
   missing="python3 python3-venv python3-dev patch"
 else

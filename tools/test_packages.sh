@@ -1,11 +1,12 @@
 #!/bin/sh
-# Installs the Debian packages that some slow tests need in CI, for network faults, clock jumps,
+# Installs the Debian packages that some tests need, for network faults, clock jumps,
 # disk failures, reports, encrypted backups and third-party client stubs. Without permission to
 # install, it lists the missing packages, and the tests that need them are skipped.
 set -eu
 missing=
 for pair in ip:iproute2 iptables:iptables strace:strace faketime:faketime protoc:protobuf-compiler \
-    mkfs.ext4:e2fsprogs chromium:chromium nginx:nginx age:age zstd:zstd; do
+    mkfs.ext4:e2fsprogs chromium:chromium nginx:nginx age:age zstd:zstd curl:curl git:git \
+    node:nodejs openssl:openssl ssh-keygen:openssh-client; do
   command -v "${pair%%:*}" >/dev/null || missing="$missing ${pair#*:}"
 done
 [ -n "$missing" ] || exit 0
@@ -15,4 +16,4 @@ if [ "$(id -u)" = 0 ] && command -v apt-get >/dev/null; then
   DEBIAN_FRONTEND=noninteractive apt-get -qq -y install --no-install-recommends $missing >/dev/null \
     && exit 0
 fi
-echo "some long tests will be skipped, missing:$missing" >&2
+echo "some tests will be skipped, missing:$missing" >&2

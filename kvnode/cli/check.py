@@ -198,11 +198,12 @@ async def _clean_up(args: Args, client: AsyncClient) -> None:
 
 def _memory_bytes(args: Args, endpoint: str) -> float:
     """Reads the member's resident memory from its metrics. Errors: Fault."""
-    from urllib.request import urlopen
+    from urllib.request import HTTPSHandler, ProxyHandler, build_opener
 
     (url,) = urls(args, endpoint)
     context = credentials(args).context("http/1.1") if url.startswith("https:") else None
-    with urlopen(f"{url}/metrics", timeout=_CLEANUP_SECONDS, context=context) as response:
+    direct = build_opener(ProxyHandler({}), HTTPSHandler(context=context))    # as the client is
+    with direct.open(f"{url}/metrics", timeout=_CLEANUP_SECONDS) as response:
         for line in response.read().decode().splitlines():
             if line.startswith("process_resident_memory_bytes "):
                 return float(line.split()[1])

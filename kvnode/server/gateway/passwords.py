@@ -33,7 +33,7 @@ class Passwords:
         self.cost = cost if COST_MIN <= cost <= COST_MAX else COST_DEFAULT
         self.logins = LoginQueue()
         self.hashing = 0
-        self.free_threads = max(1, (os.cpu_count() or 2) // 2)      # they are started on demand
+        self.free_threads = max(1, len(os.sched_getaffinity(0)) // 2)   # started on demand
         self.threads = ThreadPoolExecutor(self.free_threads, "passwords", lower_thread_priority)
         self.dummy_hash = b""
 
