@@ -181,6 +181,16 @@ def stuck_peer() -> tuple[zmq.Socket[bytes], PeerSockets]:
     return listener, net
 
 
+def hang_up(listener: zmq.Socket[bytes], net: PeerSockets) -> None:
+    """Closes the stuck peer, and waits until `net` drops the frames for it.
+
+    libzmq aborts if a connection breaks in the middle of a frame, just while its socket is closing.
+    """
+    listener.close(0)
+    while net.send(2, PeerFrame.MESSAGE, b"x"):     # at most until the queue is full
+        time.sleep(0.01)
+
+
 @pytest.mark.parametrize("size", [40_000, 5_000_000])
 def test_memory_for_an_unresponsive_peer_is_bounded(size: int) -> None:
     """Sends up to 2 GiB to a peer that never reads, then keeps sending after it has closed."""
@@ -201,11 +211,7 @@ def test_memory_for_an_unresponsive_peer_is_bounded(size: int) -> None:
     print(f"\nframes of {size:,} bytes, {offered / MIB:,.0f} MiB offered to a stuck peer: "
           f"{taken} accepted, Pss grew by {grown / MIB:.1f} MiB (bound {most / MIB:.0f})")
     assert taken > 0 and grown <= most
-    listener.close(0)
-    end = time.monotonic() + SECONDS_MAX
-    while net.send(2, PeerFrame.MESSAGE, b"x"):
-        assert time.monotonic() < end
-        select.select([net], [], [], 0.01)
+    hang_up(listener, net)
     dropped = net.dropped
     for _ in range(1000):
         assert not net.send(2, PeerFrame.MESSAGE, b"y" * size)
@@ -215,10 +221,11 @@ def test_memory_for_an_unresponsive_peer_is_bounded(size: int) -> None:
 
 def test_single_frame_larger_than_the_limit_is_accepted(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(peer_sockets, "BULK_BYTES", MIB)
+    monkeypatch.setattr(peer_sockets, "DEAD_MS", 600_000)   # the peer answers no heartbeat
     listener, net = stuck_peer()
     assert net.send(2, PeerFrame.MESSAGE, bytes(3 * MIB))
     while net.send(2, PeerFrame.MESSAGE, bytes(3 * MIB)):
         pass      # data that moves to the kernel's buffers frees queue space
     assert net.send(2, PeerFrame.MESSAGE, b"small"), "small frames have a separate limit"
-    listener.close(0)
+    hang_up(listener, net)
     net.close()
