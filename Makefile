@@ -4,6 +4,7 @@
 # make test-slow     runs the slow tests: sanitizers, power cuts, kills, long differential runs
 # make test-clients  runs clients in other languages against kvnode and etcd
 # make test-deploy   tests the files in deploy/, and installs the programs that this needs
+# make test-fresh    runs `make run` and `make test` on a bare Debian, as an ordinary user
 # make bench         measures the README's figures; ARGS="--against COMMIT" compares two builds
 # make bench-large   measures the other rows of docs/benchmarks.md
 # make bench-publish writes the saved rows into README.md and docs/benchmarks.md
@@ -18,7 +19,7 @@
 # make wheel         builds a source package and a wheel in dist/
 # make lint          runs all style checks; `make test` includes the quick ones
 # make data-rewrite  regenerates expected test outputs and generated tables
-.PHONY: setup run test test-slow test-clients test-deploy bench bench-large bench-publish bench-core bench-costs bench-cleaning sim sim-many sim-bugs fuzz soak lint wheel data-rewrite clean
+.PHONY: setup run test test-slow test-clients test-deploy test-fresh bench bench-large bench-publish bench-core bench-costs bench-cleaning sim sim-many sim-bugs fuzz soak lint wheel data-rewrite clean
 
 # Tests start many processes, so cache bytecode even if the environment disables it.
 unexport PYTHONDONTWRITEBYTECODE
@@ -48,6 +49,10 @@ test-clients: setup
 
 test-deploy: setup
 	@$(PY) -m pytest -m deploy -rs $(ARGS)
+
+test-fresh: setup
+	@$(PY) -m tests.deploy.fresh $(if $(PYTHON_DIR),--python-dir "$(PYTHON_DIR)") \
+	  $(if $(KEEP),--keep "$(KEEP)") -- $(ARGS)
 
 bench: setup
 	@$(PY) -m bench $(ARGS)

@@ -84,13 +84,24 @@ def build(file: str | Path, tag: str, base: str) -> None:
         f"--build-arg=BASE={base}", f"--tag={tag}", ".", seconds=BUILD_SECONDS_MAX)
 
 
+def bare_system() -> Path:
+    """Returns the cached root folder of a minimal Debian. Don't change its files."""
+    cached = CACHE / SUITE
+    if not cached.exists():
+        debootstrap = program("debootstrap")
+        with tempfile.TemporaryDirectory(dir=CACHE) as folder:
+            root = Path(folder, "root")
+            run(debootstrap, "--variant=minbase", SUITE, root, seconds=BUILD_SECONDS_MAX)
+            shutil.rmtree(root / "var/cache/apt")
+            run("cp", "--parents", "-rt", root, "/etc/hosts", *filter(os.path.exists, HOST_FILES))
+            root.rename(cached)
+    return cached
+
+
 def _make_base() -> None:
     with tempfile.TemporaryDirectory(dir=STORE) as folder:
-        root, archive = Path(folder, "root"), Path(folder, "root.tar")
-        run(program("debootstrap"), "--variant=minbase", SUITE, root, seconds=BUILD_SECONDS_MAX)
-        shutil.rmtree(root / "var/cache/apt")
-        run("cp", "--parents", "-rt", root, "/etc/hosts", *filter(os.path.exists, HOST_FILES))
-        run("tar", "-cf", archive, "-C", root, ".")
+        archive = Path(folder, "root.tar")
+        run("tar", "-cf", archive, "-C", bare_system(), ".")
         run("podman", "import", "--change=ENV PATH=/usr/local/bin:/usr/sbin:/usr/bin",
             archive, BASE)
 
