@@ -25,6 +25,8 @@ from tests.support.node import Node
 from tests.support.paths import ROOT
 from tests.support.process import recent_output
 
+pytest_plugins = ["tests.support.environment", "tests.support.reaper", "tests.support.skips"]
+
 Node.quick = True
 # A background job inherits an ignored SIGINT, and would pass that on to the commands under test.
 signal.signal(signal.SIGINT, signal.default_int_handler)

@@ -21,6 +21,7 @@ from kvnode._core.storage.store_txn import ReadTxn
 from tests.support import live_database
 from tests.support.node import Node
 from tests.support.paths import ROOT
+from tests.support.skips import need_programs
 
 PATCH = ROOT / "tests/cluster/next_format.patch"
 NEXT_VERSION = f"{__version__}+next"
@@ -30,6 +31,7 @@ EXTENSIONS = "envelope,machine,store_txn,lmdb_store,memtable,layered_store"
 
 def apply_patch(tree: Path, *flags: str) -> None:
     """Applies the patch, or raises AssertionError."""
+    need_programs("git")
     done = subprocess.run(["git", "apply", *flags, PATCH], cwd=tree, capture_output=True, text=True,
                           env=os.environ | {"GIT_CEILING_DIRECTORIES": str(tree.parent)})
     assert done.returncode == 0, f"{PATCH} has to follow your change:\n{done.stderr}"

@@ -16,7 +16,6 @@ Line = dict[str, Any]
 @pytest.fixture(autouse=True, scope="module")
 def program() -> None:
     if find("linearizer") is None:
-        print(f"skipped: {why_missing()}")
         pytest.skip(why_missing())
 
 

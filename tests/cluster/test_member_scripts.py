@@ -17,7 +17,7 @@ import pytest
 
 from kvnode.proto import rpc_pb2 as pb
 from tests.support.cluster import Cluster, EtcdCluster
-from tests.support.etcd import _is_ready, find, why_missing
+from tests.support.etcd import _is_ready, etcdctl_or_kvnode, find, require
 from tests.support.node import CLI, ROOT
 from tests.support.process import Server, free_ports
 
@@ -25,8 +25,8 @@ from tests.support.process import Server, free_ports
 @pytest.fixture(params=["kvnode", "etcd"])
 def cluster(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Cluster]:
     """One member without the strict reconfiguration check, which makes etcd wait for 5 s."""
-    if find("etcdctl") is None:
-        pytest.skip(why_missing())
+    if request.param == "etcd":
+        require("etcd")
     made = (EtcdCluster if request.param == "etcd" else Cluster)(
         tmp_path, 1, "--strict-reconfig-check=false"
     )
@@ -46,7 +46,7 @@ def test_output_of_member_add_starts_a_member(cluster: Cluster, tmp_path: Path) 
 
     def member(*words: str) -> str:
         return subprocess.run(
-            [str(find("etcdctl")), "--endpoints", first.address, "member", *words],
+            [*etcdctl_or_kvnode(), "--endpoints", first.address, "member", *words],
             check=True, capture_output=True, text=True, timeout=60,
         ).stdout  # fmt: skip
 

@@ -16,7 +16,7 @@ from kvnode.proto import rpc_pb2 as rpcpb
 from tests.faults.history import Writers
 from tests.support.cluster import Cluster
 from tests.support.corruption import page
-from tests.support.etcd import find, why_missing
+from tests.support.etcd import etcdctl_or_kvnode
 from tests.support.membership import add, call, members, remove, votes, wait
 from tests.support.node import Node
 
@@ -220,15 +220,12 @@ def test_outdated_data_directory_is_detected(make: Callable[..., Cluster], tmp_p
 
 
 def test_etcdctl_manages_members(make: Callable[..., Cluster]) -> None:
-    etcdctl = find("etcdctl")
-    if etcdctl is None:
-        pytest.skip(why_missing())
     cluster = make(1)
     first = cluster.nodes[0]
 
     def ctl(*words: str) -> str:
         done = subprocess.run(
-            [str(etcdctl), "--endpoints", f"127.0.0.1:{first.port}", *words],
+            [*etcdctl_or_kvnode(), "--endpoints", f"127.0.0.1:{first.port}", *words],
             capture_output=True, text=True, timeout=60)
         assert done.returncode == 0, done.stderr
         return done.stdout

@@ -36,6 +36,7 @@ from tests.support.membership import wait
 from tests.support.node import CLI
 from tests.support.paths import ROOT
 from tests.support.process import Server, free_ports
+from tests.support.skips import need_programs
 
 PAGE = (ROOT / "docs/operations.md").read_text()
 BLOCKS = {
@@ -167,9 +168,7 @@ def logged(text: str, node: MemberNode) -> None:
 
 @pytest.fixture
 def operator(tmp_path: Path) -> Iterator[Operator]:
-    for tool in ("curl", "openssl"):
-        if not shutil.which(tool):
-            pytest.skip(f"{tool} is missing")
+    need_programs("curl", "openssl")
     made = Operator(tmp_path)
     try:
         made.start()

@@ -18,7 +18,7 @@ from tests.differential import runner
 from tests.differential.generator import TXN_OPS_MAX, Generator, Step
 from tests.differential.oracle import OracleTarget
 from tests.differential.runner import Answer, EtcdTarget, KvnodeTarget, Report, Start, Target
-from tests.support.etcd import Etcd, find, why_missing
+from tests.support.etcd import Etcd, require
 from tests.support.node import Node
 
 SEEDS = (1,)
@@ -29,14 +29,9 @@ SLOW_REQUESTS = 2600
 FLAGS = ("--unsafe-no-fsync", "--log-level", "info")
 
 
-@pytest.fixture(scope="module", autouse=True)
-def _peers() -> None:
-    if find("etcd") is None:
-        pytest.skip(why_missing())
-
-
 def etcd_start(tmp_path: Path) -> Start:
     """Returns a function that starts a fresh etcd on each call."""
+    require("etcd")
     numbers = iter(range(1 << 30))
 
     @contextlib.contextmanager

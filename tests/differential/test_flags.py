@@ -14,6 +14,7 @@ import subprocess
 from collections.abc import Callable, Iterator
 from itertools import zip_longest
 from pathlib import Path
+from urllib.request import urlopen
 
 import pytest
 
@@ -22,6 +23,7 @@ from kvnode.base.errors import ConfigError
 from tests.support import etcd
 from tests.support.etcd import Etcd
 from tests.support.node import Node
+from tests.support.skips import need_programs
 
 NATURAL = ("0", "1", "0x10", "1_000", "010")
 NUMBER = ("0", "-1", "1", "+0x10")
@@ -113,15 +115,6 @@ def arguments(flags: dict[str, str], busy_url: str) -> list[str]:
     return [f"--{flag}={value}" for flag, value in (flags | {"listen-peer-urls": peers}).items()]
 
 
-@pytest.fixture(autouse=True)
-def program() -> Path:
-    """The path of the etcd binary."""
-    found = etcd.find("etcd")
-    if found is None:
-        pytest.skip(etcd.why_missing())
-    return found
-
-
 @pytest.fixture
 def busy_url() -> Iterator[str]:
     with socket.socket() as sock:
@@ -131,12 +124,12 @@ def busy_url() -> Iterator[str]:
 
 
 @pytest.fixture
-def run_etcd(program: Path, tmp_path: Path) -> Callable[..., str]:
+def run_etcd(tmp_path: Path) -> Callable[..., str]:
     """A function that runs etcd with the given flags until it exits and returns its output."""
 
     def run(*flags: str) -> str:
         done = subprocess.run(
-            [program, *flags], cwd=tmp_path, capture_output=True, text=True, timeout=60
+            [etcd.require("etcd"), *flags], cwd=tmp_path, capture_output=True, text=True, timeout=60
         )
         return done.stdout + done.stderr
 
@@ -156,8 +149,9 @@ def test_kvnode_accepts_what_etcd_accepts(
     flags: dict[str, str], busy_url: str, run_etcd: Callable[..., str]
 ) -> None:
     words = arguments(flags, busy_url)
-    output = run_etcd(*words)
-    assert "address already in use" in output, output[-2000:]
+    if etcd.find("etcd"):
+        output = run_etcd(*words)
+        assert "address already in use" in output, output[-2000:]
     load_config(words, {})
 
 
@@ -166,7 +160,8 @@ def test_kvnode_refuses_what_etcd_refuses(busy_url: str, run_etcd: Callable[...,
         words = [f"--{flag}", f"--listen-peer-urls={busy_url}"]
         if flag.startswith("listen-client-urls"):
             words.append("--advertise-client-urls=http://127.0.0.1:1")
-        assert "address already in use" not in run_etcd(*words), flag
+        if etcd.find("etcd"):
+            assert "address already in use" not in run_etcd(*words), flag
         with pytest.raises(ConfigError):
             load_config(words, {})
 
@@ -174,6 +169,8 @@ def test_kvnode_refuses_what_etcd_refuses(busy_url: str, run_etcd: Callable[...,
 @pytest.fixture(params=[Etcd, Node], ids=["etcd", "kvnode"])
 def start(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Callable[..., Etcd | Node]]:
     """Starts a server in the folder `tmp_path`, so that paths in its flags are short."""
+    if request.param is Etcd:
+        etcd.require("etcd")
     with contextlib.ExitStack() as stack:
 
         def begin(*flags: str) -> Etcd | Node:
@@ -198,15 +195,15 @@ def test_both_serve_with_minimal_flag_values(
     given = ("name", "data-dir", "initial-", "advertise-", "listen-client", "host-whitelist")
     least = {flag: value for flag, value in TOGETHER[0].items() if not flag.startswith(given)}
     server = start(*(f"--{flag}={value}" for flag, value in least.items()))
-    assert json.loads(run(tmp_path, "curl", "-s", f"http://{server.address}/health")) == {
-        "health": "true", "reason": "",
-    }  # fmt: skip
+    with urlopen(f"http://{server.address}/health", timeout=30) as response:
+        assert json.load(response) == {"health": "true", "reason": ""}
 
 
 def test_both_serve_on_sockets_and_free_ports(
     start: Callable[..., Etcd | Node], tmp_path: Path
 ) -> None:
     """This is how the integration tests of Kubernetes and controller-runtime start etcd."""
+    need_programs("curl", "openssl")
     run(
         tmp_path, "openssl", "req", "-x509", "-newkey", "ec", "-pkeyopt",
         "ec_paramgen_curve:prime256v1", "-nodes", "-subj", "/CN=x", "-keyout", "key.pem",
@@ -222,7 +219,6 @@ def test_both_serve_on_sockets_and_free_ports(
         ("client.sock:0", "http://x"), ("metrics.sock", "http://x"), ("tls.sock", "https://x"),
     ):  # fmt: skip
         assert '"true"' in run(tmp_path, "curl", "-sk", "--unix-socket", path, f"{url}/health")
-    etcdctl = etcd.find("etcdctl")
-    assert etcdctl is not None
-    run(tmp_path, etcdctl, "--endpoints=unix://client.sock:0", "put", "a", "b")
-    assert run(tmp_path, etcdctl, "--endpoints=unix://client.sock:0", "get", "a") == "a\nb\n"
+    if etcdctl := etcd.find("etcdctl"):
+        run(tmp_path, etcdctl, "--endpoints=unix://client.sock:0", "put", "a", "b")
+        assert run(tmp_path, etcdctl, "--endpoints=unix://client.sock:0", "get", "a") == "a\nb\n"

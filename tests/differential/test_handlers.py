@@ -19,7 +19,7 @@ from kvnode.proto import rpc_pb2 as pb
 from kvnode.proto import v3election_pb2 as electionpb
 from kvnode.proto import v3lock_pb2 as lockpb
 from tests.differential.responses import blank
-from tests.support.etcd import Etcd, find, why_missing
+from tests.support.etcd import Etcd, find, require
 from tests.support.node import Node
 
 M, C = "/etcdserverpb.Maintenance/", "/etcdserverpb.Cluster/"
@@ -52,14 +52,18 @@ class Server:
 
 
 @pytest.fixture(scope="module")
-def pair(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[Server, Server]]:
-    """(kvnode, etcd), both fresh."""
-    if find("etcd") is None:
-        pytest.skip(why_missing())
-    folder: Path = tmp_path_factory.mktemp("handlers")
-    with Etcd(folder / "etcd") as etcd, Node(folder / "kvnode") as node:
-        assert isinstance(etcd, Etcd) and isinstance(node, Node)
-        yield Server(f"127.0.0.1:{node.port}"), Server(etcd.endpoint)
+def ours(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Server]:
+    """kvnode, which the module's tests share."""
+    with Node(tmp_path_factory.mktemp("kvnode") / "data") as node:
+        yield Server(node.address)
+
+
+@pytest.fixture(scope="module")
+def pair(ours: Server, tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[Server, Server]]:
+    """(kvnode, etcd)."""
+    require("etcd")
+    with Etcd(tmp_path_factory.mktemp("etcd") / "data") as etcd:
+        yield ours, Server(etcd.endpoint)
 
 
 def alarm(action: int, kind: int = 0) -> pb.AlarmRequest:
@@ -153,10 +157,12 @@ def test_responses_match_etcd(pair: tuple[Server, Server]) -> None:
         assert ours == theirs, (path, request)
 
 
-def test_malformed_requests_get_the_same_status_as_in_etcd(pair: tuple[Server, Server]) -> None:
-    for path in (M + "HashKV", M + "Alarm", C + "MemberList", H + "Check"):
-        ours, theirs = [server.call(path, b"\xff\xff\xff") for server in pair]
-        assert ours[0] == theirs[0] == grpc.StatusCode.INTERNAL.value[0]
+def test_malformed_requests_get_the_same_status_as_in_etcd(
+    ours: Server, request: pytest.FixtureRequest
+) -> None:
+    for server in request.getfixturevalue("pair") if find("etcd") else [ours]:
+        for path in (M + "HashKV", M + "Alarm", C + "MemberList", H + "Check"):
+            assert server.call(path, b"\xff\xff\xff")[0] == grpc.StatusCode.INTERNAL.value[0]
 
 
 def test_hash_kv_of_an_equal_history(pair: tuple[Server, Server]) -> None:
@@ -267,19 +273,17 @@ def test_locks_and_elections_match_etcd(
     assert_alike(pair, scenario)
 
 
-def test_cancelled_lock_call_removes_its_key(pair: tuple[Server, Server]) -> None:
-    server = pair[0]
-    server.call(G + "LeaseGrant", pb.LeaseGrantRequest(TTL=600, ID=15))
-    server.call(L + "Lock", lockpb.LockRequest(name=b"g"))
-    waiting = Contender(server, L + "Lock", lockpb.LockRequest(name=b"g", lease=15))
+def test_cancelled_lock_call_removes_its_key(ours: Server) -> None:
+    ours.call(G + "LeaseGrant", pb.LeaseGrantRequest(TTL=600, ID=15))
+    ours.call(L + "Lock", lockpb.LockRequest(name=b"g"))
+    waiting = Contender(ours, L + "Lock", lockpb.LockRequest(name=b"g", lease=15))
     waiting.answer.cancel()
     until = time.monotonic() + SECONDS
-    while server.call(K + "Range", pb.RangeRequest(key=b"g/f")).kvs:
+    while ours.call(K + "Range", pb.RangeRequest(key=b"g/f")).kvs:
         assert time.monotonic() < until
 
 
-def test_status_reports_correct_values(pair: tuple[Server, Server]) -> None:
-    ours = pair[0]
+def test_status_reports_correct_values(ours: Server) -> None:
     before = ours.call(M + "Status")
     assert before.header.member_id == before.leader == ours.call(C + "MemberList").members[0].ID
     for number in range(200):
@@ -307,13 +311,13 @@ def test_health_watch_reports_shutdown(tmp_path: Path) -> None:
         next(watch)
 
 
-def test_reflection_works_with_the_grpc_client(pair: tuple[Server, Server]) -> None:
+def test_reflection_works_with_the_grpc_client(ours: Server) -> None:
     from google.protobuf.descriptor_pool import DescriptorPool
     from grpc_reflection.v1alpha.proto_reflection_descriptor_database import (
         ProtoReflectionDescriptorDatabase,
     )
 
-    database = ProtoReflectionDescriptorDatabase(pair[0].channel)
+    database = ProtoReflectionDescriptorDatabase(ours.channel)
     assert sorted(database.get_services()) == sorted(SERVICES)
     pool = DescriptorPool(database)
     service = pool.FindServiceByName("etcdserverpb.KV")

@@ -11,6 +11,7 @@ import os
 import random
 import time
 from collections.abc import Iterator
+from contextlib import ExitStack
 from dataclasses import replace
 from pathlib import Path
 
@@ -19,7 +20,7 @@ import pytest
 from kvnode.proto import rpc_pb2
 from tests.oracle.key_index import History
 from tests.oracle.watch import WatchChecker, WatchSpec, events
-from tests.support.etcd import Etcd, find, why_missing
+from tests.support.etcd import Etcd, find, require, server_kinds
 from tests.support.node import Node
 from tests.support.process import Server
 from tests.support.watch_stream import Kv, WatchStream, dial
@@ -30,13 +31,13 @@ STEPS = 150
 
 @pytest.fixture(scope="module")
 def servers(tmp_path_factory: pytest.TempPathFactory) -> Iterator[list[tuple[str, Server, str]]]:
-    if find("etcd") is None:
-        pytest.skip(why_missing())
     folder = tmp_path_factory.mktemp("watch")
-    etcd = Etcd(folder / "etcd", "--unsafe-no-fsync")
-    node = Node(folder / "node")
-    with etcd, node:
-        yield [("etcd", etcd, etcd.endpoint), ("kvnode", node, f"127.0.0.1:{node.port}")]
+    with ExitStack() as stack:
+        node = stack.enter_context(Node(folder / "node"))
+        started = [node]
+        if find("etcd"):
+            started.append(stack.enter_context(Etcd(folder / "etcd", "--unsafe-no-fsync")))
+        yield [(server.name, server, server.address) for server in started]
     node.fsck()
 
 
@@ -182,6 +183,7 @@ class Site:
 @pytest.mark.parametrize(
     "seed", [1, *[pytest.param(seed, marks=pytest.mark.slow) for seed in (2, 3)]])
 def test_responses_and_events_match_etcd(servers: list[tuple[str, Server, str]], seed: int) -> None:
+    require("etcd")
     seed = int(os.environ.get("KVNODE_SEED", seed))
     answers = {}
     for name, _, endpoint in servers:
@@ -224,13 +226,10 @@ def test_progress_requests(servers: list[tuple[str, Server, str]]) -> None:
 
 
 def test_progress_notices_of_idle_watches(tmp_path: Path) -> None:
-    if find("etcd") is None:
-        pytest.skip(why_missing())
     flags = ("--watch-progress-notify-interval", "200ms")
-    etcd, node = Etcd(tmp_path / "e", *flags), Node(tmp_path / "n", *flags)
-    with etcd, node:
-        for endpoint in (etcd.endpoint, f"127.0.0.1:{node.port}"):
-            channel = dial(endpoint)
+    for kind in server_kinds():
+        with kind(tmp_path / kind.name, *flags) as server:
+            channel = dial(server.address)
             kv, stream = Kv(channel), WatchStream(channel)
             stream.create(key=b"p", progress_notify=True)
             stream.create(key=b"p")

@@ -5,14 +5,15 @@ The tables of docs/etcd.md are generated here. Set KVNODE_REWRITE=1 to update th
 
 from __future__ import annotations
 
+import os
 import re
-import subprocess
 from collections.abc import Callable
 from dataclasses import MISSING, fields
 from functools import cache
 from pathlib import Path
 
 import pytest
+from pathspec import GitIgnoreSpec
 
 from kvnode._core.shared.metrics import TABLE
 from kvnode.api.http.application import Application
@@ -114,11 +115,12 @@ def test_http_paths_are_named() -> None:
 @cache
 def sources() -> dict[str, str]:
     """Returns the text of each source file, keyed by its path in the repository."""
-    done = subprocess.run(
-        ["git", "-C", str(ROOT), "ls-files", "--cached", "--others", "--exclude-standard"],
-        capture_output=True, text=True,
-    )  # fmt: skip
-    listed = done.stdout.split() or [str(p.relative_to(ROOT)) for p in ROOT.rglob("*.py*")]
+    ignored = GitIgnoreSpec.from_lines([".git", *(ROOT / ".gitignore").read_text().splitlines()])
+    listed = []
+    for path, folders, files in os.walk(ROOT):
+        folder = Path(path).relative_to(ROOT)
+        folders[:] = [name for name in folders if not ignored.match_file(f"{folder / name}/")]
+        listed += [str(folder / name) for name in files if not ignored.match_file(folder / name)]
     kinds = (".py", ".pyx", ".pxd", ".proto", ".sh", ".h")
     return {
         name: (ROOT / name).read_text() if name.endswith(kinds) else ""

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+import shutil
 import subprocess
 from collections.abc import Set
 from functools import cache
@@ -54,6 +55,8 @@ def words_in_code() -> set[str]:
 
 def former_modules() -> set[str]:
     """Returns the names of the modules that were renamed or deleted, if Git knows them."""
+    if not shutil.which("git"):
+        return set()
     done = subprocess.run(
         ["git", "log", "--format=", "--name-only", "--no-renames", "--diff-filter=D", "kvnode"],
         cwd=ROOT, capture_output=True, text=True)

@@ -105,6 +105,7 @@ def test_frame_floods(target: Target, name: str, frame: bytes) -> None:
     target.check(f"a flood of {name} frames")
 
 
+@pytest.mark.usefixtures("many_files")
 def test_thousand_idle_connections(target: Target) -> None:
     with contextlib.ExitStack() as stack:
         for number in range(1000):

@@ -141,8 +141,10 @@ def test_a_delete_that_is_larger_than_the_tables(tmp_path: Path, keys: int) -> N
             counts.add(reader.range(b"k/", prefix=True, count_only=True, serializable=True).count)
 
         def measure() -> None:
-            status = Path(f"/proc/{pids['applier']}/status").read_text()
-            peak[0] = max(peak[0], int(re.findall(r"RssShmem:\s+(\d+)", status)[0]) << 10)
+            # RssShmem would include the database, if that is on a tmpfs.
+            maps = Path(f"/proc/{pids['applier']}/smaps").read_text()
+            tables_kib = re.findall(r"kvnode-memtable.*?\nRss: +(\d+)", maps, re.DOTALL)
+            peak[0] = max(peak[0], sum(map(int, tables_kib)) << 10)
             time.sleep(0.001)
 
         with client.watch(b"k/", prefix=True) as watch, repeating(read), repeating(measure):
@@ -157,7 +159,7 @@ def test_a_delete_that_is_larger_than_the_tables(tmp_path: Path, keys: int) -> N
         assert {event.kv.mod_revision for event in events} == {deleted.header.revision}
         assert metric(node, "kvnode_memtable_bypasses_total") == bypasses + 1
         # A flushed table is unmapped in the background, while the next two may be filling.
-        assert peak[0] <= 2 * TABLES_BYTES
+        assert 0 < peak[0] <= 2 * TABLES_BYTES
         assert node.process_ids() == pids
 
 

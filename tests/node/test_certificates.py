@@ -17,7 +17,7 @@ from kvnode.base.errors import RequestError, UnavailableError
 from kvnode.client.client import Client
 from kvnode.client.credentials import Credentials
 from tests.support.authority import SERVER, Authority, Certificate, client_context
-from tests.support.etcd import Etcd, find, why_missing
+from tests.support.etcd import Etcd, etcdctl_or_kvnode, require, server_kinds
 from tests.support.node import Node
 from tests.support.process import free_ports
 
@@ -113,9 +113,7 @@ class Ports(NamedTuple):
 def listeners(
     request: pytest.FixtureRequest, pki: Pki, tmp_path_factory: pytest.TempPathFactory
 ) -> Iterator[dict[str, Ports]]:
-    """kvnode and etcd with the same flags."""
-    if find("etcd") is None:
-        pytest.skip(why_missing())
+    """kvnode and, if there is one, etcd with the same flags."""
     flags = [*pki.flags]
     if request.param == "hosts":
         flags.append("--client-cert-allowed-hostname=x.example,client.example")
@@ -123,7 +121,8 @@ def listeners(
     servers: dict[str, Node | Etcd] = {}
     found: dict[str, Ports] = {}
     try:
-        for name, make in (("kvnode", Node), ("etcd", Etcd)):
+        for make in server_kinds():
+            name = make.name
             (metrics,) = free_ports(1)
             made = make(folder / name, f"--listen-metrics-urls=https://127.0.0.1:{metrics}", *flags)
             servers[name] = with_tls(made, made.port)
@@ -150,11 +149,12 @@ def test_both_accept_the_same_certificates(
             name: {c for c in pki.clients if fetch(pki, ports.client, c, tls13=tls13)}
             for name, ports in listeners.items()
         }
-        assert accepted == {"kvnode": wanted, "etcd": wanted}
+        assert accepted == dict.fromkeys(listeners, wanted)
     assert {c for c in pki.clients if fetch(pki, listeners["kvnode"].metrics, c)} == wanted
     # On the metrics port, etcd also requires the certificate to list the client's address.
-    on_etcd = {c for c in pki.clients if fetch(pki, listeners["etcd"].metrics, c)}
-    assert on_etcd == wanted - {"for a host"}
+    if "etcd" in listeners:
+        on_etcd = {c for c in pki.clients if fetch(pki, listeners["etcd"].metrics, c)}
+        assert on_etcd == wanted - {"for a host"}
 
 
 def test_metrics_report_certificate_expiry(pki: Pki, listeners: dict[str, Ports]) -> None:
@@ -163,7 +163,14 @@ def test_metrics_report_certificate_expiry(pki: Pki, listeners: dict[str, Ports]
     assert 'kvnode_certificate_end_seconds{certificate="server"}' in text
 
 
-@pytest.mark.parametrize("name", ["kvnode", "etcd"])
+@pytest.fixture(params=["kvnode", "etcd"])
+def name(request: pytest.FixtureRequest) -> str:
+    """A key of `listeners`."""
+    if request.param == "etcd":
+        require("etcd")
+    return request.param
+
+
 def test_python_client_connects_with_a_certificate(
     pki: Pki, listeners: dict[str, Ports], name: str
 ) -> None:
@@ -192,7 +199,6 @@ def test_python_client_connects_with_a_certificate(
         stranger.get("k")
 
 
-@pytest.mark.parametrize("name", ["kvnode", "etcd"])
 def test_common_name_identifies_the_user(
     pki: Pki, listeners: dict[str, Ports], name: str, tmp_path: Path
 ) -> None:
@@ -200,14 +206,12 @@ def test_common_name_identifies_the_user(
     port, hosts = listeners[name].client, ("client.example",)
 
     def ctl(who: Certificate, *words: str) -> str:
-        program = find("etcdctl")
-        assert program is not None
         done = subprocess.run(
-            [program, f"--endpoints=https://localhost:{port}", f"--cacert={pki.ca.root.cert}",
-             f"--cert={who.cert}", f"--key={who.key}", *words],
+            [*etcdctl_or_kvnode(), f"--endpoints=https://localhost:{port}",
+             f"--cacert={pki.ca.root.cert}", f"--cert={who.cert}", f"--key={who.key}", *words],
             capture_output=True, text=True, timeout=60,
         )  # fmt: skip
-        return done.stdout or done.stderr.splitlines()[-1].removeprefix("Error: ")
+        return done.stdout or done.stderr.rpartition("Error: ")[2].splitlines()[0]
 
     root, alice, bob = [pki.ca.issue(who, hosts=hosts) for who in ("root", "alice", "bob")]
     for words in ("user add root --no-password", "user add alice --no-password", "role add r",

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import re
+import shlex
 import socket
 import ssl
 import subprocess
@@ -17,11 +18,13 @@ import pytest
 
 from kvnode.proto import kvnodepb_pb2 as kvnodepb
 from tests.support.binding import HELLO, HELLO_OK, MESSAGE
-from tests.support.etcd import find, why_missing
+from tests.support.etcd import find
 from tests.support.node import ROOT, _is_ready
 from tests.support.process import Server, free_ports, move_ports
+from tests.support.skips import need_programs
 
 PAGE = ROOT / "docs" / "security.md"
+PYTHON = shlex.quote(sys.executable)
 
 
 def section(title: str) -> str:
@@ -40,7 +43,7 @@ def test_members(tmp_path: Path) -> None:
 
     def run(script: str, status: int = 0) -> str:
         done = subprocess.run(
-            ["bash", "-ec", f'kvnode() {{ {sys.executable} -m kvnode "$@"; }}\n{script}'],
+            ["bash", "-ec", f'kvnode() {{ {PYTHON} -m kvnode "$@"; }}\n{script}'],
             env={"PATH": os.environ["PATH"], "PYTHONPATH": str(ROOT), "HOME": str(tmp_path)},
             cwd=tmp_path, capture_output=True, text=True, timeout=60, check=False)
         assert done.returncode == status, done.stderr
@@ -49,7 +52,7 @@ def test_members(tmp_path: Path) -> None:
     run(first + keys + made)
     native = f"tcp://127.0.0.1:{ports[0]}"
     servers = [
-        Server(["bash", "-c", f"cd {tmp_path}; {common} exec {sys.executable} -m {member.strip()} "
+        Server(["bash", "-c", f"cd {tmp_path}; {common} exec {PYTHON} -m {member.strip()} "
                               f"--listen-zmq-urls=tcp://127.0.0.1:{ports.pop()}"],
                _is_ready, {"PYTHONPATH": str(ROOT)})
         for member in members
@@ -81,9 +84,7 @@ def test_members(tmp_path: Path) -> None:
 
 
 def test_every_command(tmp_path: Path) -> None:
-    etcdctl = find("etcdctl")
-    if etcdctl is None:
-        pytest.skip(why_missing())
+    need_programs("openssl")
     text = section("## Certificates\n")
     ports = dict(zip((2379, 2382, 2380), free_ports(3), strict=True))
     text = move_ports(text, ports)
@@ -91,8 +92,8 @@ def test_every_command(tmp_path: Path) -> None:
     peers = f"--listen-peer-urls=http://127.0.0.1:{ports[2380]}"
     programs = tmp_path / "bin"
     programs.mkdir()
-    (programs / "etcdctl").symlink_to(etcdctl)
-    (programs / "kvnode").write_text(f'#!/bin/sh\nexec {sys.executable} -m kvnode "$@"\n')
+    (programs / "etcdctl").symlink_to(find("etcdctl") or programs / "kvnode")
+    (programs / "kvnode").write_text(f'#!/bin/sh\nexec {PYTHON} -m kvnode "$@"\n')
     (programs / "kvnode").chmod(0o755)
     environ = {"PATH": f"{programs}:{os.environ['PATH']}", "PYTHONPATH": str(ROOT),
                "HOME": str(tmp_path)}  # fmt: skip

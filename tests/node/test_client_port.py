@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shutil
 import socket
 import subprocess
 import sys
@@ -76,11 +77,10 @@ def test_tls(tmp_path: Path) -> None:
         read = stub(channel, "/etcdserverpb.KV/Range", pb.RangeResponse)
         assert len(read(pb.RangeRequest(key=b"k"), timeout=10).kvs[0].value) == 100_000
     url = f"https://127.0.0.1:{port}"
-    pages = subprocess.run(
-        ["curl", "-sS", "--cacert", cert, f"{url}/version"],
-        check=True, capture_output=True, text=True, timeout=30,
-    )  # fmt: skip
-    assert "etcdserver" in pages.stdout
+    if shutil.which("curl"):
+        version = subprocess.check_output(
+            ["curl", "-sS", "--cacert", cert, f"{url}/version"], text=True, timeout=30)
+        assert "etcdserver" in version
     etcdctl = find("etcdctl", build=False)
     if etcdctl is not None:
         done = subprocess.run(

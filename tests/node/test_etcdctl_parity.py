@@ -8,7 +8,6 @@ gets TEXT as its standard input.
 from __future__ import annotations
 
 import io
-import os
 import re
 import shlex
 import subprocess
@@ -288,13 +287,11 @@ def sides(
     server: Server, capfdbinary: pytest.CaptureFixture[bytes], monkeypatch: pytest.MonkeyPatch,
 ) -> tuple[Side, Side]:
     """etcdctl and kvnode."""
-    environment = {name: value for name, value in os.environ.items()
-                   if not name.startswith(("ETCDCTL_", "KVNODE_"))}
     endpoint = f"--endpoints=127.0.0.1:{server.port}"
 
     def etcdctl(words: list[str], stdin: bytes) -> tuple[int, bytes, bytes]:
         done = subprocess.run([str(find("etcdctl")), endpoint, *words], input=stdin,
-                              capture_output=True, env=environment)
+                              capture_output=True)
         return done.returncode, done.stdout, done.stderr
 
     def kvnode(words: list[str], stdin: bytes) -> tuple[int, bytes, bytes]:

@@ -11,7 +11,7 @@ import grpc
 import pytest
 
 from kvnode.proto import rpc_pb2 as rpcpb
-from tests.support.etcd import Etcd, find, why_missing
+from tests.support.etcd import Etcd, etcdctl_or_kvnode, find, why_missing
 from tests.support.node import Node
 
 MIB = 1 << 20
@@ -171,13 +171,9 @@ def test_range_streams_are_chunked_like_etcd(node: Node, etcd: Etcd) -> None:
 
 
 def test_etcdctl(node: Node) -> None:
-    program = find("etcdctl")
-    if program is None:
-        pytest.skip(why_missing())
-
     def run(*words: str, stdin: str = "") -> str:
         done = subprocess.run(
-            [program, "--endpoints", f"127.0.0.1:{node.port}", *words],
+            [*etcdctl_or_kvnode(), "--endpoints", f"127.0.0.1:{node.port}", *words],
             input=stdin, capture_output=True, text=True, timeout=30,
         )
         assert done.returncode == 0, done.stderr

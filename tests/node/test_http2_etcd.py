@@ -9,6 +9,7 @@ import json
 import subprocess
 from base64 import b64encode
 from collections.abc import Iterator
+from contextlib import ExitStack
 from http.client import HTTPSConnection
 from pathlib import Path
 from typing import Any, NamedTuple
@@ -25,6 +26,7 @@ from tests.support.etcd import Etcd
 from tests.support.h2_client import Answer, Client, message
 from tests.support.node import Node
 from tests.support.process import free_ports
+from tests.support.skips import need_programs
 
 BIG = 5
 
@@ -32,7 +34,7 @@ BIG = 5
 class Servers(NamedTuple):
     """The ports of kvnode and etcd, and the certificate that they share."""
 
-    ports: tuple[int, int]
+    ports: list[int]
     cert: Path
     key: Path
 
@@ -52,6 +54,7 @@ def enable_tls(server: Node | Etcd, cert: Path, key: Path) -> None:
 
 def certificate(folder: Path) -> tuple[Path, Path]:
     """Creates a self-signed certificate for localhost and returns it with its key."""
+    need_programs("openssl")
     cert, key = folder / "cert.pem", folder / "key.pem"
     subprocess.run(
         ["openssl", "req", "-x509", "-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:prime256v1",
@@ -64,22 +67,18 @@ def certificate(folder: Path) -> tuple[Path, Path]:
 
 @pytest.fixture(scope="module")
 def servers(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Servers]:
-    """kvnode and etcd, started empty and shared by the module's tests."""
-    if etcd.find("etcd") is None:
-        pytest.skip(etcd.why_missing())
+    """kvnode and, if there is one, etcd. They start empty, and the module's tests share them."""
     folder = tmp_path_factory.mktemp("http2")
     cert, key = certificate(folder)
-    node, peer = Node(folder / "kvnode"), Etcd(folder / "etcd")
-    for server in (node, peer):
-        enable_tls(server, cert, key)
-        server.start()
-    made = Servers((node.port, peer.port), cert, key)
-    _, client = made.clients()
-    wait_for_version(lambda: bytes(client.ask("GET", "/version").data))
-    yield made
-    node.stop()
-    peer.stop()
-    node.fsck()
+    started = [kind(folder / kind.name) for kind in etcd.server_kinds()]
+    with ExitStack() as stack:
+        for server in started:
+            enable_tls(server, cert, key)
+            stack.enter_context(server)
+        client = Client(started[-1].port, cert)
+        wait_for_version(lambda: bytes(client.ask("GET", "/version").data))
+        yield Servers([server.port for server in started], cert, key)
+    started[0].fsck()
 
 
 def comparable(answer: Answer) -> tuple[int, dict[str, str], Any]:
@@ -95,6 +94,7 @@ def comparable(answer: Answer) -> tuple[int, dict[str, str], Any]:
 def same(servers: Servers, method: str, target: str, body: str | None = None,
          **headers: str) -> tuple[int, dict[str, str], Any]:
     """Asserts that both servers give the same response, and returns it."""
+    etcd.require("etcd")
     ours, theirs = (
         comparable(client.ask(method, target, None if body is None else body.encode(), **headers))
         for client in servers.clients()
@@ -170,7 +170,7 @@ def test_watch_streams_until_it_is_cancelled(servers: Servers) -> None:
         while watchers(client):
             pass
     assert [line["result"].get("events") for line in received[0]] == [
-        line["result"].get("events") for line in received[1]]
+        line["result"].get("events") for line in received[-1]]
 
 
 def test_large_response_to_a_slow_reader(servers: Servers) -> None:
@@ -191,12 +191,11 @@ def test_large_response_to_a_slow_reader(servers: Servers) -> None:
         client.client.acknowledge_received_data(len(answer.data), stream)
         client.until(lambda answer: answer.ended, answer)
         values.append([kv["value"] for kv in json.loads(answer.data)["kvs"]])
-    assert values[0] == values[1] and len(values[0]) == BIG
+    assert values[0] == values[-1] and len(values[0]) == BIG
 
 
 def test_behind_a_go_reverse_proxy(servers: Servers) -> None:
-    program = etcd.find("reverseproxy")
-    assert program is not None
+    program = etcd.require("reverseproxy")
     for port in servers.ports:
         with subprocess.Popen(
             [program, "-to", f"https://127.0.0.1:{port}", "-cert", servers.cert, "-key",

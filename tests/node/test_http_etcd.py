@@ -14,6 +14,7 @@ import json
 import re
 import socket
 from collections.abc import Iterator
+from contextlib import ExitStack
 from pathlib import Path
 from typing import Any
 
@@ -23,26 +24,19 @@ import pytest
 from kvnode.proto import rpc_pb2 as pb
 from tests.node.http_comparison import HEADERS, Answer, body_of, plain, wait_for_version
 from tests.support import etcd
-from tests.support.etcd import Etcd
 from tests.support.h2_client import Client
-from tests.support.node import Node
 from tests.support.process import free_ports
 
 
 @pytest.fixture(scope="module")
-def servers(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[int, int]]:
-    """The ports of kvnode and etcd, started empty and shared by the module's tests."""
-    if etcd.find("etcd") is None:
-        pytest.skip(etcd.why_missing())
+def servers(tmp_path_factory: pytest.TempPathFactory) -> Iterator[list[int]]:
+    """The ports of kvnode and, if there is one, etcd. The module's tests share the servers."""
     folder: Path = tmp_path_factory.mktemp("http")
-    node, peer = Node(folder / "kvnode"), Etcd(folder / "etcd")
-    node.start()
-    peer.start()
-    wait_for_version(lambda: ask(peer.port, "GET", "/version")[2])
-    yield node.port, peer.port
-    node.stop()
-    peer.stop()
-    node.fsck()
+    with ExitStack() as stack:
+        started = [stack.enter_context(kind(folder / kind.name)) for kind in etcd.server_kinds()]
+        wait_for_version(lambda: ask(started[-1].port, "GET", "/version")[2])
+        yield [server.port for server in started]
+    started[0].fsck()
 
 
 def ask(
@@ -60,9 +54,10 @@ def ask(
         connection.close()
 
 
-def same(servers: tuple[int, int], method: str, target: str, body: str | None = None,
+def same(servers: list[int], method: str, target: str, body: str | None = None,
          **headers: str) -> None:
     """Asserts that both servers give the same response."""
+    etcd.require("etcd")
     raw = None if body is None else body.encode()
     ours, theirs = (ask(port, method, target, raw, headers) for port in servers)
     details = f"{method} {target} {body}\n{ours}\n{theirs}"
@@ -84,18 +79,19 @@ def same(servers: tuple[int, int], method: str, target: str, body: str | None = 
         "/v3//kv/put", "/health/", "/v3/kv/lease/grant", "/v3/kv/rangestream",
     ],
 )  # fmt: skip
-def test_pages(servers: tuple[int, int], method: str, target: str) -> None:
+def test_pages(servers: list[int], method: str, target: str) -> None:
     same(servers, method, target)
 
 
-def test_readyz_lists_the_same_checks(servers: tuple[int, int]) -> None:
+def test_readyz_lists_the_same_checks(servers: list[int]) -> None:
+    etcd.require("etcd")
     ours, theirs = (ask(port, "GET", "/readyz?verbose") for port in servers)
     assert ours[:2] == theirs[:2]
     # etcd iterates over a Go map, so its order varies.
     assert sorted(ours[2].splitlines()) == sorted(theirs[2].splitlines())
 
 
-def test_json_api_matches_etcd(servers: tuple[int, int]) -> None:
+def test_json_api_matches_etcd(servers: list[int]) -> None:
     """Runs the same writes, reads, transactions, compactions and lease calls on both servers."""
     for path, body in (
         ("kv/put", '{"key":"Zm9v","value":"YmFy"}'),
@@ -165,11 +161,11 @@ def test_json_api_matches_etcd(servers: tuple[int, int]) -> None:
         '{"a" 1}', "{]", '{"prev_kv":1}', '{"lease":true}', '{"lease":{}}',
     ],
 )  # fmt: skip
-def test_invalid_put_bodies(servers: tuple[int, int], body: str) -> None:
+def test_invalid_put_bodies(servers: list[int], body: str) -> None:
     same(servers, "POST", "/v3/kv/put", body)
 
 
-def test_methods_and_timeouts(servers: tuple[int, int]) -> None:
+def test_methods_and_timeouts(servers: list[int]) -> None:
     for method in ("GET", "PUT", "DELETE", "HEAD", "OPTIONS"):
         same(servers, method, "/v3/kv/put", "{}" if method == "PUT" else None)
     same(servers, "POST", "/v3/kv/range", '{"key":"Zm9v"}', **{"Grpc-Timeout": "x"})
@@ -191,7 +187,7 @@ def lines(port: int, target: str, body: str, count: int) -> tuple[int, dict[str,
         connection.close()
 
 
-def test_watches(servers: tuple[int, int]) -> None:
+def test_watches(servers: list[int]) -> None:
     for body in (
         '{"key":"dzE=","value":"YQ=="}', '{"key":"dzE=","value":"Yg=="}', '{"key":"dzI="}',
     ):
@@ -212,7 +208,7 @@ def test_watches(servers: tuple[int, int]) -> None:
         assert ours == theirs, body
 
 
-def test_keep_alives_in_one_request(servers: tuple[int, int]) -> None:
+def test_keep_alives_in_one_request(servers: list[int]) -> None:
     same(servers, "POST", "/v3/lease/grant", '{"TTL":"60","ID":"500"}')
     same(servers, "POST", "/v3/lease/keepalive", '{"ID":"500"}')
     same(servers, "POST", "/v3/lease/keepalive", '{"ID":"500"}{"ID":501}')
@@ -220,7 +216,7 @@ def test_keep_alives_in_one_request(servers: tuple[int, int]) -> None:
     same(servers, "POST", "/v3/lease/keepalive", "")
 
 
-def test_http2_without_tls_has_only_grpc(servers: tuple[int, int]) -> None:
+def test_http2_without_tls_has_only_grpc(servers: list[int]) -> None:
     """With TLS, HTTP/2 also serves plain HTTP requests. See test_http2_etcd."""
     for port in servers:
         client = Client(port)
@@ -232,10 +228,8 @@ def test_http2_without_tls_has_only_grpc(servers: tuple[int, int]) -> None:
 
 def test_separate_urls_for_http(tmp_path: Path) -> None:
     """With --listen-client-http-urls, the client ports serve only gRPC."""
-    if etcd.find("etcd") is None:
-        pytest.skip(etcd.why_missing())
     body = b'{"key":"Zm9v","value":"YmFy"}'
-    for make in (Node, Etcd):
+    for make in etcd.server_kinds():
         (port,) = free_ports(1)
         flag = f"--listen-client-http-urls=http://127.0.0.1:{port}"
         server = make(tmp_path / make.name, flag)
@@ -256,7 +250,7 @@ def test_separate_urls_for_http(tmp_path: Path) -> None:
             assert b" 200 " not in details
 
 
-def test_members_page_has_the_format_of_etcds_peer_port(servers: tuple[int, int]) -> None:
+def test_members_page_has_the_format_of_etcds_peer_port(servers: list[int]) -> None:
     status, headers, raw = ask(servers[0], "GET", "/members")
     assert (status, headers["content-type"]) == (200, "application/json")
     (member,) = json.loads(raw)
@@ -264,7 +258,8 @@ def test_members_page_has_the_format_of_etcds_peer_port(servers: tuple[int, int]
     assert ask(servers[0], "POST", "/members")[0] == 405
 
 
-def test_debug_vars_have_the_same_names_as_in_etcd(servers: tuple[int, int]) -> None:
+def test_debug_vars_have_the_same_names_as_in_etcd(servers: list[int]) -> None:
+    etcd.require("etcd")
     ours, theirs = (ask(port, "GET", "/debug/vars") for port in servers)
     assert ours[:2] == theirs[:2]
     mine, other = json.loads(ours[2]), json.loads(theirs[2])
@@ -361,9 +356,10 @@ UPGRADES = ("", "Upgrade: h2c", "Upgrade: websocket")
 @pytest.mark.parametrize("single", [False, True], ids=["whole", "byte by byte"])
 @pytest.mark.parametrize("version", ["1.0", "1.1"])
 def test_framing_headers_match_etcd(
-    servers: tuple[int, int], version: str, single: bool
+    servers: list[int], version: str, single: bool
 ) -> None:
     """Tries every combination. Only the h2c upgrade requests are also sent byte by byte."""
+    etcd.require("etcd")
     prefix = f"end{single:d}/"
     upgrades, connections = (UPGRADES[1:2], CONNECTIONS[3:4]) if single else (UPGRADES, CONNECTIONS)
     statuses: dict[str, list[list[str]]] = {}
@@ -382,7 +378,7 @@ def test_framing_headers_match_etcd(
 
 
 @pytest.mark.parametrize("single", [False, True], ids=["whole", "byte by byte"])
-def test_chunked_encoding_and_expect_header(servers: tuple[int, int], single: bool) -> None:
+def test_chunked_encoding_and_expect_header(servers: list[int], single: bool) -> None:
     """Covers edge cases of both, and GET and HEAD requests with and without a body."""
     heads = {
         "expects": "Expect: 100-continue\r\nContent-Length: %d",
@@ -424,13 +420,14 @@ def test_chunked_encoding_and_expect_header(servers: tuple[int, int], single: bo
         name: [answers(exchange(port, raw + AFTER, single)) for port in servers]
         for name, raw in cases.items()
     }
-    ours, theirs = (stored(port, prefix) for port in servers)
-    for name, (mine, other) in statuses.items():
-        assert mine == other and (name in ours) == (name in theirs), (name, mine, other)
+    if etcd.find("etcd"):
+        ours, theirs = (stored(port, prefix) for port in servers)
+        for name, (mine, other) in statuses.items():
+            assert mine == other and (name in ours) == (name in theirs), (name, mine, other)
     assert statuses[f"{prefix}expects"][0] == ["100", "200", "200", "200 connection: close"]
 
 
-def test_truncated_body_is_an_error(servers: tuple[int, int]) -> None:
+def test_truncated_body_is_an_error(servers: list[int]) -> None:
     body = put_body("never")
     for announced in (
         "Content-Length: 2\r\n\r\n", f"Content-Length: {len(body)}\r\n\r\n" + body[:-1].decode(),

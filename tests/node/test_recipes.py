@@ -17,7 +17,7 @@ from kvnode.base.codes import Code
 from kvnode.base.errors import CallerError, CompactedError, LockLostError, RequestError
 from kvnode.client import conditions
 from kvnode.client.client import AsyncClient, Client
-from tests.support.etcd import find
+from tests.support.etcd import etcdctl_or_kvnode
 from tests.support.styles import STYLES, Target, run, targets
 
 Case = Callable[[Any], Awaitable[None]]
@@ -39,11 +39,9 @@ def play(request: pytest.FixtureRequest, server: Target) -> Callable[[Case], Non
 
 
 def ctl(server: Target, *words: str) -> subprocess.Popen[str]:
-    """Starts etcdctl."""
-    program = find("etcdctl")
-    assert program is not None
-    return subprocess.Popen(
-        [program, "--endpoints", server.etcd_address, *words], stdout=subprocess.PIPE, text=True)
+    """Starts a command of etcdctl."""
+    return subprocess.Popen([*etcdctl_or_kvnode(), "--endpoints", server.etcd_address, *words],
+                            stdout=subprocess.PIPE, text=True)
 
 
 async def until(condition: Callable[[], bool]) -> None:

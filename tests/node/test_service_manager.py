@@ -13,7 +13,7 @@ from pathlib import Path
 import pytest
 
 from kvnode.server.service_manager import ServiceManager
-from tests.support.etcd import Etcd
+from tests.support.etcd import Etcd, require
 from tests.support.node import Node
 
 NOTIFY_SECONDS_MAX = 20.0
@@ -55,6 +55,8 @@ def test_missing_notify_socket_is_ignored(tmp_path: Path) -> None:
 def test_service_reports_readiness(
     manager: tuple[str, socket.socket], kind: type[Node | Etcd], tmp_path: Path
 ) -> None:
+    if kind is Etcd:
+        require("etcd")
     address, receiver = manager
     server = kind(tmp_path / "data")
     server.env |= {"NOTIFY_SOCKET": address, "WATCHDOG_USEC": str(WATCHDOG_US)}

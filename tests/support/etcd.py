@@ -12,8 +12,12 @@ import json
 import os
 import shutil
 import subprocess
+import sys
 from pathlib import Path
 
+import pytest
+
+from tests.support.node import Node
 from tests.support.process import Server, free_ports
 
 PEERS = Path(__file__).resolve().parents[1] / "peers"
@@ -21,17 +25,42 @@ VERSION = "3.7.1"
 BUILD_SECONDS_MAX = 900
 QUOTA_BYTES = 16 << 30
 
+_build_errors: dict[str, str] = {}
+
 
 def find(name: str, build: bool = True) -> Path | None:
-    """Returns the path of a program in tests/peers, or None if it cannot be found or built."""
-    go = shutil.which("go") or shutil.which("go", path="/usr/local/go/bin")
+    """Returns the path of a program in tests/peers, or None if it cannot be found or built.
+
+    With KVNODE_REQUIRE_ETCD=1, a program that cannot be built raises RuntimeError.
+    """
     found = _existing(name)
-    if found or not build or go is None:
+    if found or not build:
         return found
-    (PEERS / "bin").mkdir(exist_ok=True)
-    with open(PEERS / "bin" / "lock", "w") as lock:
-        fcntl.flock(lock, fcntl.LOCK_EX)   # another worker may be building it
-        return _existing(name) or _build(name, go)
+    go = shutil.which("go") or shutil.which("go", path="/usr/local/go/bin")
+    if go and name not in _build_errors:
+        (PEERS / "bin").mkdir(exist_ok=True)
+        with open(PEERS / "bin" / "lock", "w") as lock:
+            fcntl.flock(lock, fcntl.LOCK_EX)   # another worker may be building it
+            found = _existing(name) or _build(name, go)
+    if found is None and os.environ.get("KVNODE_REQUIRE_ETCD") == "1":
+        raise RuntimeError(f"KVNODE_REQUIRE_ETCD is set, and {name} is missing: {why_missing()}")
+    return found
+
+
+def require(name: str) -> Path:
+    """Returns the path of a program in tests/peers, or skips the test."""
+    return find(name) or pytest.skip(why_missing())
+
+
+def etcdctl_or_kvnode() -> list[str]:
+    """Returns the command line of etcdctl, or else of kvnode, which has the same commands."""
+    program = find("etcdctl")
+    return [str(program)] if program else [sys.executable, "-m", "kvnode"]
+
+
+def server_kinds() -> list[type[Node | Etcd]]:
+    """Returns Node, followed by Etcd if this machine has it."""
+    return [Node, Etcd] if find("etcd") else [Node]
 
 
 def _existing(name: str) -> Path | None:
@@ -46,20 +75,24 @@ def _existing(name: str) -> Path | None:
     return None
 
 
-def _build(name: str, go: str) -> Path:
-    """Builds the program and moves it into place atomically."""
+def _build(name: str, go: str) -> Path | None:
+    """Builds the program and moves it into place atomically. Go may be too old, or offline."""
     path, half = PEERS / "bin" / name, PEERS / "bin" / f"{name}.half"
     # Use the installed toolchain, because a test must never download another Go.
-    subprocess.run(
-        [go, "build", "-buildvcs=false", "-o", str(half), f"./{name}"],
-        cwd=PEERS, check=True, timeout=BUILD_SECONDS_MAX, env=os.environ | {"GOTOOLCHAIN": "local"},
+    done = subprocess.run(
+        [go, "build", "-buildvcs=false", "-o", str(half), f"./{name}"], cwd=PEERS, text=True,
+        capture_output=True, timeout=BUILD_SECONDS_MAX, env=os.environ | {"GOTOOLCHAIN": "local"},
     )
+    if done.returncode != 0:
+        _build_errors[name] = done.stderr.strip().rpartition("\n")[2]
+        return None
     return half.replace(path)
 
 
 def why_missing() -> str:
     """Returns the message to show when `find` returns None."""
-    return f"real etcd {VERSION} was not found: set KVNODE_PEERS, or install Go to have it built"
+    advice = f"needs etcd {VERSION} or a Go program: install Go 1.26, and the tests build them"
+    return "; ".join([advice, *sorted(set(_build_errors.values()))])
 
 
 def _is_ready(line: str) -> bool:

@@ -73,7 +73,7 @@ def inside(file: Path, name: str, seconds: int = 600, speed: Speed | None = None
     ]  # fmt: skip
     done = subprocess.run(
         words, cwd=ROOT, capture_output=True, text=True, timeout=seconds + 30,
-        env=os.environ | {INSIDE: "1"} | ({SPEED: str(speed)} if speed else {}),
+        env=os.environ | {INSIDE: "1", "no_proxy": "*"} | ({SPEED: str(speed)} if speed else {}),
     )
     assert done.returncode == 0, f"{done.stdout[-6000:]}\n{done.stderr[-2000:]}"
     return done.stdout

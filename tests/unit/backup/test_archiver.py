@@ -27,12 +27,10 @@ from kvnode.base.limits import ENDED_LEASE_SECONDS, REVISION_BUMP
 from kvnode.cli.main import run
 from kvnode.client.client import Client
 from tests.support.archives import Following, hurry, live, restored
-from tests.support.etcd import Etcd, find, why_missing
+from tests.support.etcd import Etcd, require
 from tests.support.linear import wait_until
 from tests.support.node import Node
 from tests.support.paths import ROOT
-
-needs_etcd = pytest.mark.skipif(find("etcd", build=False) is None, reason=why_missing())
 
 
 @pytest.fixture(autouse=True)
@@ -329,7 +327,6 @@ def test_the_extra_backup_suffices_to_archive_and_verify() -> None:
     assert not {"kvnode.pipeline", "kvnode.server", "cryptography", "lmdb", "yaml"} & set(loaded)
 
 
-@needs_etcd
 @pytest.mark.slow(seconds=5)
 @pytest.mark.parametrize("writes", [1, 3, 5])
 @pytest.mark.parametrize("encrypted", [False, True])
@@ -337,6 +334,7 @@ def test_etcd_is_rewound_under_the_same_cluster_id(
     tmp_path: Path, writes: int, encrypted: bool
 ) -> None:
     """The rewound cluster is behind the archive's last revision, at it, or past it."""
+    require("etcd")
     import pyrage
 
     key = pyrage.x25519.Identity.generate()
@@ -365,10 +363,10 @@ def test_etcd_is_rewound_under_the_same_cluster_id(
             choose(reader, revision=4)
 
 
-@needs_etcd
 def test_etcd_has_times_of_arrival_unless_they_are_late(
     archive: Archive, tmp_path: Path, capfd: pytest.CaptureFixture[str]
 ) -> None:
+    require("etcd")
     with Etcd(tmp_path / "etcd") as etcd, Client(url := f"http://{etcd.address}", 60) as client:
         with Following(archive, url) as following:
             following.wait(client)

@@ -472,11 +472,12 @@ def test_bash_completes(bare: Run, tmp_path: Path) -> None:
 def test_get_avoids_heavy_imports() -> None:
     """Imports dominate the run time, which must stay within 10 times that of `python -c pass`."""
     code = (
-        "import sys\n"
+        "import asyncio, sys\n"
+        "unavoidable = set(sys.modules)\n"      # since Python 3.14, asyncio imports dataclasses
         "from kvnode.cli.main import run\n"
         "run(['get', 'a', '--endpoints', '127.0.0.1:1', '--command-timeout', '10ms'])\n"
         "print(*sorted({'argparse', 'click', 'dataclasses', 'google.protobuf', 'grpc',"
-        " 'json', 'numpy', 'pathlib', 'zmq'} & set(sys.modules)))\n"
+        " 'json', 'numpy', 'pathlib', 'zmq'} & (set(sys.modules) - unavoidable)))\n"
     )
     done = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, check=True)
     assert done.stdout == "\n"

@@ -128,6 +128,11 @@ def test_an_exception_from_a_signal_handler_reaches_the_caller(url: str) -> None
             raised = kind()
             raise raised
 
+        # Python 3.13.5 lets such an exception escape from a `while` directly inside `try`.
+        def read_until_interrupted():
+            while raised is None:
+                client.get("a")
+
         signal.signal(signal.SIGALRM, interrupt)
         for kind in [TimeoutError, KeyboardInterrupt, ValueError, BlockingIOError] * 50:
             raised = None
@@ -136,8 +141,7 @@ def test_an_exception_from_a_signal_handler_reaches_the_caller(url: str) -> None
                 client = kvnode.connect(url, timeout=60)
             try:
                 signal.setitimer(signal.ITIMER_REAL, random.uniform(1e-6, 1e-3))
-                while raised is None:
-                    client.get("a")
+                read_until_interrupted()
                 sys.exit("the exception was swallowed")
             except kind as error:
                 assert error is raised

@@ -16,7 +16,7 @@ from kvnode.base.protobuf_wire import encode_fields
 from kvnode.console.server import STATIC
 from tests.support.console import DEPLOYMENT, kubernetes_values
 
-pytestmark = pytest.mark.skipif(not shutil.which("node"), reason="needs Node.js")
+NODE = ["node", "--experimental-detect-module", "--input-type=module", "-e"]
 Call = Callable[..., Any]
 SERVE = """
 const functions = { ...await import("./values.js"), ...await import("./json.js") };
@@ -30,13 +30,16 @@ TYPE = encode_fields([(1, "v1"), (2, "Pod")])
 @pytest.fixture(scope="module")
 def js() -> Iterator[Call]:
     """Calls a function of the page. Bytes become a value in base64."""
+    if not shutil.which("node") or subprocess.run([*NODE, "0"]).returncode != 0:
+        pytest.skip("needs Node.js 20.10 or newer")
+
     def call(*words: object) -> Any:
         assert node.stdin and node.stdout
         print(json.dumps(words, default=lambda data: b64encode(data).decode()), file=node.stdin)
         return json.loads(node.stdout.readline())
 
     with subprocess.Popen(
-        ["node", "--experimental-detect-module", "--input-type=module", "-e", SERVE], cwd=STATIC,
+        [*NODE, SERVE], cwd=STATIC,
         stdin=subprocess.PIPE, stdout=subprocess.PIPE, encoding="utf-8", bufsize=1,
     ) as node:
         yield call

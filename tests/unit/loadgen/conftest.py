@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shlex
 from collections.abc import Callable, Iterator
 
 import pytest
@@ -28,7 +29,7 @@ def client(node: Node) -> Iterator[Client]:
 def bench(capfd: pytest.CaptureFixture[str]) -> Callable[..., str]:
     """Runs a command line, checks its exit status, and returns all that it printed."""
     def bench(line: str, status: int = 0) -> str:
-        found = run(["bench", *line.split()])
+        found = run(["bench", *shlex.split(line)])
         printed = "".join(capfd.readouterr())
         assert found == status, printed
         return printed

@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import os
 import re
+import shlex
 import shutil
 import signal
 import subprocess
@@ -40,7 +41,7 @@ def both(node: Node) -> str:
     ("kubernetes --slo compact:max<1s --endpoints 127.0.0.1:1", 128, "needs --compact"),
     ("put --endpoints al:secret@a:1", 1, "target a:1 can't be used"),
     ("sweep put", 128, "needs --slo"),
-    (f"compare {__file__}", 128, "was not written by"),
+    pytest.param(f"compare {shlex.quote(__file__)}", 128, "was not written by", id="compare"),
 ])
 def test_wrong_arguments(bench: Bench, line: str, status: int, complaint: str) -> None:
     assert complaint in bench(line, status)

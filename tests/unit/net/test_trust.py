@@ -27,7 +27,7 @@ from kvnode.net.tls import CertificateError, Handshake, TlsError, new_context
 from kvnode.server.supervisor import check_certificates
 from tests.support.authority import SERVER, Authority, Certificate
 from tests.support.config import load
-from tests.support.etcd import Etcd, find, why_missing
+from tests.support.etcd import Etcd, find, require
 from tests.support.node import Node
 from tests.unit.net.chains import Chains, key_usage, make_chains, shake
 
@@ -254,8 +254,8 @@ def server(
     request: pytest.FixtureRequest, chains: Chains, tmp_path: Path
 ) -> Iterator[Node | Etcd]:
     """A server that presents the files `own.pem` and `own.key` in `tmp_path`."""
-    if find("etcd") is None:
-        pytest.skip(why_missing())
+    if request.param is Etcd:
+        require("etcd")
     present(chains.plain, tmp_path)
     made = request.param(
         tmp_path / "data", f"--cert-file={tmp_path}/own.pem", f"--key-file={tmp_path}/own.key",

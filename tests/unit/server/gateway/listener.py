@@ -17,14 +17,13 @@ from kvnode.net.certificates import Certificates
 from kvnode.server.gateway.listener import ClientListener
 from tests.ext.echo_calls import CHAT, ECHO, LONG, EchoMethods
 
-STOPPED: list[Running] = []
-
 
 class Running:
     """A client listener on a free port, with its event loop in a separate thread."""
 
     def __init__(self, certificates: Certificates | None = None) -> None:
-        self.loop = uvloop.new_event_loop()
+        self.runner = asyncio.Runner(loop_factory=uvloop.new_event_loop)
+        self.loop = self.runner.get_loop()
         self.admission = Admission()
         self.http2 = Http2(admission=self.admission)
         self.http2.on_work = lambda: self.loop.call_soon(self.http2.flush)
@@ -63,5 +62,5 @@ class Running:
     def stop(self) -> None:
         self.loop.call_soon_threadsafe(self.loop.stop)
         self.thread.join()
-        # A loop that is collected with its servers open closes their descriptors twice.
-        STOPPED.append(self)
+        self.listener.drain()
+        self.runner.close()

@@ -6,6 +6,7 @@ import socket
 import ssl
 import threading
 from collections.abc import Iterator
+from contextlib import ExitStack
 from pathlib import Path
 
 import grpc
@@ -109,17 +110,15 @@ def test_silent_clients_are_disconnected(monkeypatch: pytest.MonkeyPatch) -> Non
     running.stop()
 
 
+@pytest.mark.usefixtures("many_files")
 def test_thousand_idle_connections(running: Running) -> None:
-    held = []
-    for _ in range(1000):
-        sock = socket.create_connection(("127.0.0.1", running.port))
-        sock.sendall(PREFACE + bytes.fromhex("000000040000000000"))
-        held.append(sock)
-    with grpc.insecure_channel(f"127.0.0.1:{running.port}") as channel:
-        assert channel.unary_unary("/t.T/Echo")(b"x") == b"x"
-    assert running.in_loop(lambda: running.http2.connections) >= 1000
-    for sock in held:
-        sock.close()
+    with ExitStack() as held:
+        for _ in range(1000):
+            sock = held.enter_context(socket.create_connection(("127.0.0.1", running.port)))
+            sock.sendall(PREFACE + bytes.fromhex("000000040000000000"))
+        with grpc.insecure_channel(f"127.0.0.1:{running.port}") as channel:
+            assert channel.unary_unary("/t.T/Echo")(b"x") == b"x"
+        assert running.in_loop(lambda: running.http2.connections) >= 1000
     running.wait(lambda: running.http2.connections == 0)
 
 
@@ -179,6 +178,7 @@ def hello() -> bytes:
     return out.read()
 
 
+@pytest.mark.usefixtures("many_files")
 def test_stalled_handshakes_are_closed(
     monkeypatch: pytest.MonkeyPatch, certificate: tuple[Path, Path]
 ) -> None:

@@ -33,7 +33,7 @@ from kvnode.server.relay import pipe, relay
 from tests.support.authority import CLIENT, Authority, Certificate, client_context
 from tests.support.collector import no_collection
 from tests.support.config import load
-from tests.support.etcd import Etcd, find, why_missing
+from tests.support.etcd import Etcd, find
 from tests.support.linear import wait_until
 from tests.support.peer_frames import CLUSTER, FIRST_START, SECONDS_MAX, send, wait
 from tests.support.process import free_ports, memory
@@ -139,8 +139,6 @@ def probe(port: int, trusted: Path, own: Certificate | None, hello: bytes) -> by
 
 
 def test_accepts_the_same_peers_as_etcd(ca: Authority, nets: Nets, tmp_path: Path) -> None:
-    if find("etcd") is None:
-        pytest.skip(why_missing())
     own, revoked = ca.member(), ca.member("revoked")
     flags = [*ca.peer_flags(own), f"--peer-crl-file={ca.revoke(tmp_path / 'crl', revoked)}",
              "--peer-cert-allowed-cn=member,revoked,late,elsewhere,early,named,client,server"]
@@ -158,12 +156,16 @@ def test_accepts_the_same_peers_as_etcd(ca: Authority, nets: Nets, tmp_path: Pat
     }
     members = {"member": own, "without addresses": ca.member("client", hosts=())}
     nets.start(1, *flags)
-    etcd = Etcd(tmp_path / "etcd", *flags, peer_url=nets.urls[2][0])
-    with etcd:
+
+    def check(port: int, request: bytes, reply: bytes) -> None:
         for name, shown in (strangers | members).items():
-            replies = (probe(nets.port(1), ca.root.cert, shown, GREETING),
-                       probe(nets.port(2), ca.root.cert, shown, b"GET /version HTTP/1.0\r\n\r\n"))
-            assert replies == ((b"\xff", b"H") if name in members else (b"", b"")), name
+            expected = reply if name in members else b""
+            assert probe(port, ca.root.cert, shown, request) == expected, name
+
+    check(nets.port(1), GREETING, b"\xff")
+    if find("etcd"):
+        with Etcd(tmp_path / "etcd", *flags, peer_url=nets.urls[2][0]):
+            check(nets.port(2), b"GET /version HTTP/1.0\r\n\r\n", b"H")
 
 
 @pytest.mark.parametrize(("made", "logged"), [
@@ -201,6 +203,7 @@ def stalled(port: int, count: int) -> Iterator[None]:
         yield
 
 
+@pytest.mark.usefixtures("many_files")
 def test_stalled_handshakes_do_not_block_members(ca: Authority, nets: Nets) -> None:
     flags = ca.peer_flags()
     one, two = nets.start(1, *flags), nets.start(2, *flags)

@@ -1,0 +1,86 @@
+"""The suite's own plugins: the user's shell, skipped tests, and processes that are left behind."""
+
+from __future__ import annotations
+
+import os
+import select
+import signal
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+from tests.support import etcd
+from tests.support.paths import ROOT
+
+SECONDS_MAX = 60
+
+
+def start(folder: Path, plugin: str, tests: str, **variables: str) -> subprocess.Popen[str]:
+    """Starts pytest with one plugin, and without the reaper's mark of this run."""
+    (folder / "test_it.py").write_text(tests)
+    variables |= {"PYTHONPATH": str(ROOT), "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1"}
+    return subprocess.Popen(
+        ["sh", "-c", 'ulimit -Sm unlimited; exec "$@"', "sh",
+         sys.executable, "-m", "pytest", "-qs", "-p", f"tests.support.{plugin}"],
+        cwd=folder, env=os.environ | variables, stdout=subprocess.PIPE, text=True)
+
+
+def test_the_users_settings_do_not_reach_a_test(tmp_path: Path) -> None:
+    tests = """
+import os, urllib.request
+from kvnode.cli.session import config_path
+
+def test():
+    assert "ETCDCTL_USER" not in os.environ and os.environ["KVNODE_SEED"] == "7"
+    assert urllib.request.proxy_bypass("127.0.0.1") and not urllib.request.proxy_bypass("pypi.org")
+    assert not os.path.exists(config_path()) and os.environ["TMPDIR"] == "/tmp"
+"""
+    (tmp_path / "config" / "kvnode").mkdir(parents=True)
+    run = start(tmp_path, "environment", tests, ETCDCTL_USER="me", KVNODE_SEED="7",
+                http_proxy="http://127.0.0.1:9", no_proxy="example.org", TMPDIR=str(tmp_path),
+                XDG_CONFIG_HOME=str(tmp_path / "config"))
+    assert "1 passed" in run.communicate()[0]
+
+
+def test_skips_are_counted_by_reason(tmp_path: Path) -> None:
+    tests = """
+from tests.support.skips import need_programs
+
+def test_one(): need_programs("sh", "no-such-program")
+def test_two(): need_programs("no-such-program")
+"""
+    assert " 2  needs no-such-program\n" in start(tmp_path, "skips", tests).communicate()[0]
+
+
+def test_no_process_survives_a_killed_run(tmp_path: Path) -> None:
+    tests = f"""
+import os, signal, subprocess
+
+def test():
+    subprocess.Popen(["sleep", "{2 * SECONDS_MAX}"], start_new_session=True, env={{}})
+    os.kill(os.getpid(), signal.SIGKILL)
+"""
+    with start(tmp_path, "reaper", tests) as run:
+        assert run.wait() == -signal.SIGKILL
+        poller = select.poll()
+        poller.register(run.stdout, select.POLLHUP)
+        assert poller.poll(1000 * SECONDS_MAX), "sleep still holds the pipe"
+
+
+def test_an_old_go_skips_a_test_unless_etcd_is_required(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    (tmp_path / "go.mod").touch()
+    (tmp_path / "go").write_text("#!/bin/sh\necho too old >&2; exit 1\n")
+    (tmp_path / "go").chmod(0o755)
+    monkeypatch.setenv("PATH", str(tmp_path))
+    monkeypatch.setattr(etcd, "PEERS", tmp_path)
+    monkeypatch.setattr(etcd, "_build_errors", {})
+    monkeypatch.delenv("KVNODE_REQUIRE_ETCD", raising=False)
+    with pytest.raises(pytest.skip.Exception, match="too old"):
+        etcd.require("example")
+    monkeypatch.setenv("KVNODE_REQUIRE_ETCD", "1")
+    with pytest.raises(RuntimeError, match="too old"):
+        etcd.find("example")
