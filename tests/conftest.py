@@ -175,7 +175,7 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
 def pytest_runtest_logstart(nodeid: str) -> None:
     """Lowers the priority of a worker that runs CPU-bound tests. It gets no process tests later."""
     if "PYTEST_XDIST_WORKER" in os.environ and not nodeid.startswith(PROCESSES):
-        os.setpriority(os.PRIO_PROCESS, 0, NICE)
+        os.setpriority(os.PRIO_PROCESS, 0, max(NICE, os.nice(0)))
 
 
 @pytest.hookimpl(wrapper=True)

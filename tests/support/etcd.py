@@ -52,6 +52,12 @@ def require(name: str) -> Path:
     return find(name) or pytest.skip(why_missing())
 
 
+def build_all() -> None:
+    """Builds the programs that are missing, so that no test has to wait for Go."""
+    for source in sorted(PEERS.glob("*/main.go")):
+        find(source.parent.name)
+
+
 def etcdctl_or_kvnode() -> list[str]:
     """Returns the command line of etcdctl, or else of kvnode, which has the same commands."""
     program = find("etcdctl")
