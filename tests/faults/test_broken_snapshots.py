@@ -33,7 +33,7 @@ MIB = 1 << 20
 SECONDS = 30
 DYING = """
 import os, signal
-os.rename = lambda *_: os.kill(os.getpid(), signal.SIGKILL)
+os.rename = os.replace = lambda *_: os.kill(os.getpid(), signal.SIGKILL)
 from kvnode.cli.main import main
 main()
 """
