@@ -13,7 +13,7 @@ from __future__ import annotations
 
 from contextlib import suppress
 from functools import partial, wraps
-from inspect import signature
+from inspect import get_annotations, signature
 from typing import TYPE_CHECKING
 
 from kvnode._core.client.forks import current_process
@@ -61,8 +61,10 @@ def _blocking(
         return self._background.run(partial(unchecked, *checked, **kwargs))
 
     # Since Python 3.13, unittest.mock follows __wrapped__, and would find a coroutine function.
+    # So provide what `inspect` and `typing` would have found there.
     del run.__wrapped__
     run.__signature__ = signature(unchecked)  # type: ignore[attr-defined]
+    run.__annotations__ = get_annotations(unchecked, eval_str=True)
     return run
 
 

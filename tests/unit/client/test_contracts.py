@@ -8,6 +8,7 @@ import inspect
 import queue
 import socket
 import threading
+import typing
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any
@@ -197,5 +198,6 @@ def test_a_mock_of_the_client_has_blocking_methods() -> None:
     assert not isinstance(Mock(spec=Client).get, AsyncMock)
     assert isinstance(Mock(spec=AsyncClient).get, AsyncMock)
     assert inspect.signature(Client.get) == inspect.signature(AsyncClient.get)
+    assert typing.get_type_hints(Client.get) == typing.get_type_hints(AsyncClient.get)
     for name, method in vars(Client).items():       # as unittest.mock does since Python 3.13
         assert not inspect.iscoroutinefunction(inspect.unwrap(method)), name
