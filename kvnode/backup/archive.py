@@ -41,7 +41,6 @@ FORMAT = 1
 PART_BYTES = 8 * MIB
 ABANDONED_SECONDS = 86_400.0
 _MANIFEST = ".json"
-_TIMELINE_KEY = "history"       # the name of `Backup.timeline` in a manifest
 _NAME = re.compile(r"\d{4}-\d\d-\d\dT\d{6}Z-[0-9a-f]{4}")
 TIMELINE = re.compile(r"[0-9]{4,18}-[0-9a-f]{1,16}")
 _PART = re.compile("[0-9]+" + SUFFIX)
@@ -77,17 +76,10 @@ class Backup:
         return any(map(is_encrypted, self.parts))
 
 
-def _encode_manifest(backup: Backup) -> bytes:
-    row = {_TIMELINE_KEY if key == "timeline" else key: value
-           for key, value in asdict(backup).items()}
-    return json.dumps(row).encode()
-
-
 def _decode_manifest(name: str, data: bytes) -> Backup:
     """Errors: ValueError, TypeError, KeyError or RecursionError (4); CallerError (5)."""
     row = json.loads(data)
     require_format(name + _MANIFEST, row["format"], FORMAT)
-    row["timeline"] = row.pop(_TIMELINE_KEY)
     backup = Backup(**{**row, "parts": tuple(row["parts"])})
     numbers = (backup.taken, backup.revision, backup.compacted, backup.keys, backup.bytes,
                backup.users)
@@ -154,7 +146,7 @@ class Archive:
             parts.append(part)
         backup = replace(manifest, name=name, parts=tuple(parts))
         self.verify(backup)
-        self.storage.write(name + _MANIFEST, _encode_manifest(backup))
+        self.storage.write(name + _MANIFEST, json.dumps(asdict(backup)).encode())
         return backup
 
     def read(self, backup: Backup) -> Iterator[bytes]:
