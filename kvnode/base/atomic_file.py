@@ -13,6 +13,7 @@ from pathlib import Path
 from typing import BinaryIO
 
 PART = ".part"
+_NAME_CHARACTERS = 50   # of up to 4 bytes each, so that a unique name fits into 255 bytes
 
 
 @contextmanager
@@ -22,7 +23,7 @@ def atomic_file(
     """Opens a temporary file with mode 0600, which replaces `path` at the end of the block.
 
     The temporary file is removed after an error. Its name is `path` + PART, so the next write
-    reuses what a crash has left. To close it early, use `sync_and_close`.
+    removes what a crash has left. To close it early, use `sync_and_close`.
 
     shared: other programs read or write this folder. The temporary name is then hidden and unique,
         so writers don't disturb each other. A link or a device at `path` is refused.
@@ -34,20 +35,23 @@ def atomic_file(
     if shared:
         if path.is_symlink() or (path.exists() and not path.is_file()):
             raise OSError(errno.EINVAL, "it is not a regular file")
-        temporary = path.with_name(f".{path.name}.{os.urandom(8).hex()}{PART}")
+        temporary = path.with_name(f".{path.name[:_NAME_CHARACTERS]}.{os.urandom(8).hex()}{PART}")
     else:
         if path.is_dir():
             raise IsADirectoryError(errno.EISDIR, os.strerror(errno.EISDIR), str(path))
         temporary = path.with_name(path.name + PART)
+        temporary.unlink(missing_ok=True)   # it may have another mode or owner
     try:
-        with open(temporary, "xb" if shared else "wb", opener=private) as file:
+        with open(temporary, "xb", opener=private) as file:
             yield file
             if not file.closed:
                 sync_and_close(file)
         os.replace(temporary, path)
-    except BaseException:
+    except BaseException as error:
         with suppress(OSError):
             temporary.unlink()
+        if isinstance(error, OSError) and error.filename == str(temporary):
+            error.filename = str(path)
         raise
     if sync_folder:
         fsync_dir(path.parent)

@@ -102,7 +102,7 @@ def private_file(path: PathName) -> AbstractContextManager[BinaryIO]:
     real_path = Path(path).resolve()
     if (os.path.exists(path) or real_path.exists()) and not real_path.is_file():
         return open(path, "wb")     # a device or a pipe must not be replaced
-    return atomic_file(real_path)
+    return atomic_file(real_path, shared=True)
 
 
 def _with_progress(records: Spool[Record], progress: Progress) -> Iterator[Record]:

@@ -10,6 +10,7 @@ from unittest.mock import Mock
 import pytest
 
 from kvnode.base.atomic_file import atomic_file
+from kvnode.pipeline.exports import private_file
 from kvnode.storage.files import DiskFullError, write_durably
 
 
@@ -25,9 +26,9 @@ def test_the_file_is_synced_before_the_rename_and_the_folder_after_it(
     assert path.read_bytes() == b"new" and path.stat().st_mode & 0o777 == 0o600
 
 
-def test_two_writers_of_a_shared_file_do_not_mix(tmp_path: Path) -> None:
+def test_two_exports_to_one_file_do_not_mix(tmp_path: Path) -> None:
     path = tmp_path / "file"
-    with atomic_file(path, shared=True) as last, atomic_file(path, shared=True) as first:
+    with private_file(path) as last, private_file(path) as first:
         first.write(b"the first")
         last.write(b"last")
     assert path.read_bytes() == b"last"
@@ -46,3 +47,25 @@ def test_a_full_disk_may_be_retried_only_if_nothing_has_changed(
     with pytest.raises(error):
         write_durably(path, b"new")
     assert path.read_bytes() == contents and os.listdir(tmp_path) == ["file"]
+
+
+def test_a_leftover_does_not_pass_on_its_mode(tmp_path: Path) -> None:
+    path, leftover = tmp_path / "file", tmp_path / "file.part"
+    leftover.touch()
+    leftover.chmod(0o666)
+    with atomic_file(path) as file:
+        file.write(b"secret")
+    assert path.stat().st_mode & 0o777 == 0o600 and not leftover.exists()
+
+
+def test_a_shared_file_may_have_the_longest_name(tmp_path: Path) -> None:
+    with atomic_file(tmp_path / ("n" * 255), shared=True):
+        pass
+    assert os.listdir(tmp_path) == ["n" * 255]
+
+
+def test_an_error_names_the_file_that_was_asked_for(tmp_path: Path) -> None:
+    path = tmp_path / "missing" / "file"
+    with pytest.raises(FileNotFoundError) as caught, atomic_file(path, shared=True):
+        pass
+    assert caught.value.filename == str(path)
