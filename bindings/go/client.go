@@ -9,6 +9,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"math/rand/v2"
 	"net/url"
 	"sync"
 	"sync/atomic"
@@ -100,7 +101,8 @@ func (c *Client) connect(ctx context.Context) (*connection, error) {
 	defer context.AfterFunc(c.alive, cancel)()
 	select {
 	case <-time.After(time.Until(c.nextDial)):
-		defer func() { c.nextDial = time.Now().Add(dialPause) }()
+		// The jitter keeps clients from retrying together.
+		defer func() { c.nextDial = time.Now().Add(dialPause - rand.N(dialPause/2)) }()
 	case <-ctx.Done():
 		return nil, ErrTimeout
 	}

@@ -69,7 +69,7 @@ BYTES_PER_PONG = 2 << 20
 """A large request takes long to replicate, so it may wait one more PONG for each so many bytes."""
 STALE_SECONDS = Limit.SILENT_MS / 3000
 """An idle connection is replaced after this long, well before the gateway would drop it."""
-BACKOFF = Backoff(0.032, 1.6)       # `kvnode conformance` asks for pauses of at least 15 ms
+BACKOFF = Backoff(0.04, 1.6)    # jitter may halve a pause, and the protocol asks for at least 20 ms
 
 TRY_ELSEWHERE = AGAIN - {Code.AUTH_OLD_REVISION}
 """Refusals after which another member may accept the request."""

@@ -93,8 +93,9 @@ export class Link {
         if (error.code === Code.INVALID_AUTH_TOKEN) this.#token = '';
         if (error instanceof KvnodeError && !RETRY.has(error.code)) this.#giveUpAll(error);
       }
+      const pauseMs = PAUSE_MS * (1 - Math.random() / 2); // So that clients don't retry together.
       // An idle client waits for its next request, so it does not keep trying a wrong password.
-      do await sleep(PAUSE_MS); while (this.#requests.size === 0 && !this.#closed);
+      do await sleep(pauseMs); while (this.#requests.size === 0 && !this.#closed);
     }
   }
 
