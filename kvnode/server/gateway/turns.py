@@ -33,7 +33,7 @@ class Turns:
         self.run = run
         self.due: asyncio.Handle | None = None
         self.on_serving: list[Hook] = []
-        """Called once, when clients may be read: the session is open, or they are refused."""
+        """Called once, when the gateway can answer clients, even if only with a refusal."""
         self.on_drain: list[Hook] = []
         """Called once, at SIGTERM."""
         self.busy: list[Callable[[], bool]] = []
