@@ -14,11 +14,21 @@ from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from kvnode.base.errors import CorruptionError, KvnodeError
-from kvnode.base.times import parse_period, to_ms
+from kvnode.base.times import to_ms
 from kvnode.cli.backup_flags import ENCRYPT_TO, IDENTITY, open_archive
 from kvnode.cli.cluster_view import human_bytes
 from kvnode.cli.fault import EXIT_ARGS, EXIT_ERROR, EXIT_IO, Fault
-from kvnode.cli.flags import Args, Flag, command, number, positional, switch, when
+from kvnode.cli.flags import (
+    Args,
+    Flag,
+    command,
+    number,
+    parse_seconds,
+    positional,
+    seconds,
+    switch,
+    when,
+)
 from kvnode.cli.printing import duration, report, write_line
 from kvnode.cli.session import (
     SIMPLE_OR_JSON,
@@ -41,16 +51,10 @@ _CALL_SECONDS = 30.0
 _PLACE = Flag("archive", "A directory, or a URL such as s3://bucket/folder", metavar="PLACE")
 
 
-def _seconds(text: str) -> float:
-    if not (seconds := parse_period(text).total_seconds()):
-        raise ValueError("must be more than 0")
-    return seconds
-
-
 def _period_to_keep(text: str) -> float:
     if text.isdecimal():
         raise ValueError("must be a period such as 30d; for a number of backups, use --keep-last")
-    return _seconds(text)
+    return parse_seconds(text)
 
 
 def _address(text: str) -> tuple[str, int]:
@@ -64,8 +68,7 @@ def _address(text: str) -> tuple[str, int]:
     "[list|verify|restore]",
     _PLACE,
     switch("follow", "Keep running and also store every change, so that any second restores"),
-    Flag("every", "With --follow, take a new snapshot this often  [24h]", 0,
-         "DURATION", parse=_seconds),
+    seconds("every", "With --follow, take a new snapshot this often  [24h]", 0),
     Flag("keep", "With --follow, keep this much of the past, such as 30d  [all]", 0, "DURATION",
          parse=_period_to_keep),
     number("keep-last", "Without --follow, keep so many backups of this cluster  [all]", 0, 0),

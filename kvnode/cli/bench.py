@@ -15,12 +15,21 @@ from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from kvnode.base.durations import parse_duration
 from kvnode.base.errors import ConfigError
 from kvnode.base.option_parsers import parse_size
 from kvnode.cli import session
 from kvnode.cli.fault import EXIT_ARGS, EXIT_ERROR, EXIT_IO, Fault
-from kvnode.cli.flags import Args, Flag, choice, command, number, positional, refuse_both, switch
+from kvnode.cli.flags import (
+    Args,
+    Flag,
+    choice,
+    command,
+    number,
+    positional,
+    refuse_both,
+    seconds,
+    switch,
+)
 from kvnode.cli.printing import report, write_line
 from kvnode.cli.session import client_command
 
@@ -34,7 +43,7 @@ SWEEP_FIRST_RATE = 1000
 
 
 def _duration(names: str, help: str) -> Flag:
-    return Flag(names, help, None, "DURATION", parse=parse_duration)
+    return seconds(names, help, None, allow_zero=True)
 
 
 def _size(names: str, help: str) -> Flag:

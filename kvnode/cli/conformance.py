@@ -5,16 +5,15 @@ from __future__ import annotations
 import shutil
 
 from kvnode.cli.fault import EXIT_ARGS, EXIT_ERROR, Fault
-from kvnode.cli.flags import Args, Flag, columns, command, switch
+from kvnode.cli.flags import Args, Flag, columns, command, seconds, switch
 from kvnode.cli.printing import write_line
-from kvnode.cli.session import parse_seconds
 
 
 @command(
     "-- COMMAND [ARGUMENTS]",
     Flag("case", "Run only these cases or groups, separated by commas", "", "NAMES", repeats=True),
     switch("list", "List the cases instead of running them"),
-    Flag("timeout", "How long to wait for each step of the binding  [30s]", "30s", "DURATION"),
+    seconds("timeout", "How long to wait for each step of the binding  [30s]", 30.0),
     switch("trace", "Print every frame and every line of the adapter"),
 )
 def conformance(args: Args) -> int:
@@ -29,7 +28,6 @@ def conformance(args: Args) -> int:
     """
     from kvnode.conformance import cases, runner
 
-    timeout = parse_seconds("timeout", args.timeout, positive=True)
     chosen = cases.select(args.case.split(",")) if args.case else cases.ALL
     if args.list:
         write_line(columns({name: case.__doc__ or "" for name, case in chosen.items()}).rstrip())
@@ -40,4 +38,4 @@ def conformance(args: Args) -> int:
     if not shutil.which(args.positional[0]):
         raise Fault(f'can\'t run "{args.positional[0]}": there is no such program', EXIT_ARGS,
                     "give the program and its arguments as separate words")
-    return 0 if runner.run(chosen, args.positional, timeout, args.trace) else EXIT_ERROR
+    return 0 if runner.run(chosen, args.positional, args.timeout, args.trace) else EXIT_ERROR

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import os
 
-from kvnode.base.atomic_file import atomic_file
+from kvnode.base.atomic_file import PART, atomic_file
 from kvnode.cli.fault import EXIT_ARGS, Fault
 from kvnode.cli.flags import Args, command, positional
 from kvnode.cli.printing import write_line
@@ -50,7 +50,8 @@ def list_command(args: Args) -> None:
     """Lists all contexts, and marks the default with a star."""
     if os.path.exists(config_path("contexts")):
         for name in sorted(os.listdir(config_path("contexts"))):
-            write_line(f"{'*' if name == default_context() else ' '} {name}")
+            if not name.endswith(PART):
+                write_line(f"{'*' if name == default_context() else ' '} {name}")
 
 
 @command("[NAME]")
@@ -78,8 +79,9 @@ def delete(args: Args) -> None:
 
 def _name(args: Args) -> str:
     (name,) = positional(args, 1, "exactly one context name is required")
-    if not name or name[0] == "." or "/" in name:
-        raise Fault(f'invalid context name "{name}"', EXIT_ARGS, "avoid slashes and a leading dot")
+    if not name or name[0] == "." or "/" in name or name.endswith(PART):
+        raise Fault(f'invalid context name "{name}"', EXIT_ARGS,
+                    f"avoid slashes, a leading dot and the ending {PART}")
     return name
 
 

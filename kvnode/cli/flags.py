@@ -11,13 +11,14 @@ in the place of a value, and an argument that they would ignore.
 
 from __future__ import annotations
 
+import re
 import sys
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import suppress
 from types import SimpleNamespace
 from typing import Any, NamedTuple
 
-from kvnode.base.times import format_time, parse_when
+from kvnode.base.times import format_time, parse_period, parse_when
 from kvnode.cli.fault import EXIT_ARGS, Fault, UsageFault
 from kvnode.cli.printing import report
 
@@ -115,6 +116,20 @@ def number(
     return Flag(names, help, default, "INT", parse=parse)
 
 
+def parse_seconds(text: str, allow_zero: bool = False) -> float:
+    """Parses a DURATION of our own commands, such as 500ms or 30d. Errors: ValueError."""
+    value = 0.0 if text == "0" else parse_period(text).total_seconds()
+    if not value and not allow_zero:
+        raise ValueError("must be more than 0")
+    return value
+
+
+def seconds(names: str, help: str, default: float | None, allow_zero: bool = False) -> Flag:
+    """Returns a flag that accepts a duration with a unit. Its value is in seconds."""
+    return Flag(names, help, default, "DURATION",
+                parse=lambda text: parse_seconds(text, allow_zero))
+
+
 def when(names: str, help: str, begins: bool = False, default: int | None = 0) -> Flag:
     """Returns a flag that accepts a revision or a time. Its value is an int or a datetime.
 
@@ -207,7 +222,7 @@ class Command(NamedTuple):
             return flag, True
         text = next(rest, None)
         # `import -m $UNSET --dry-run` must not write, with "--dry-run" as its message.
-        if text is None or (is_own(name) and text.partition("=")[0] in {*flags, *_HELP, "--"}):
+        if text is None or (is_own(name) and _looks_like_flag(text, flags)):
             raise UsageFault(f"flag needs an argument: {start}",
                              hint=f"put its value after it: `kvnode {name} {start} {flag.metavar}`")
         return flag, _parse_value(name, flag, text)
@@ -252,6 +267,12 @@ class Command(NamedTuple):
 def by_spelling(flags: Iterable[Flag]) -> dict[str, Flag]:
     """Maps each spelling, such as -w and --write-out, to its flag."""
     return {spelling: flag for flag in flags for spelling in flag.spellings}
+
+
+def _looks_like_flag(word: str, flags: dict[str, Flag]) -> bool:
+    """A misspelled long flag counts too, and so does `--`."""
+    start = word.partition("=")[0]
+    return start in flags or start in _HELP or bool(re.fullmatch("--([a-z][a-z-]*)?", start))
 
 
 def _parse_value(name: str, flag: Flag, text: str) -> Any:

@@ -17,6 +17,7 @@ _GUESSES = {
     "to target dest destination": "until output data-dir at archive",
     "from source src": "source-endpoints source-data-dir since archive from-key rev",
     "repo repository bucket backup location": "archive",
+    "history": "timeline",
     "folder dir path namespace recursive r": "prefix data-dir archive",
     "retain retention keep-for keep-within max-age": "keep",
     "keep": "keep-keys",
@@ -50,7 +51,8 @@ _OTHER_FORMS = (
     ("diff", "to until", "--at WHEN is the older side; the newer side is the files, the store as "
      "it is now, or --source-endpoints URLS --source-at WHEN"),
     ("backup restore", "to", "--at WHEN says what to restore, and --data-dir DIR where"),
-    ("backup restore", "history", "name the history first: `kvnode backup restore NAME`"),
+    ("backup restore", "timeline history", "give it as an argument: `kvnode backup restore NAME`"),
+    ("backup verify", "timeline history", "give it as an argument: `kvnode backup verify NAME`"),
     ("history", "follow watch f", "`kvnode watch --prefix PREFIX` prints changes as they happen"),
     ("get", "archive", "`kvnode export --archive PLACE --prefix PREFIX` reads an archive"),
     ("blame", "archive", "`kvnode history KEY --archive PLACE` reads an archive"),

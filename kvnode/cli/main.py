@@ -35,7 +35,7 @@ from kvnode.cli.fault import (
     hint_for,
     status_for,
 )
-from kvnode.cli.flags import Command, by_spelling, columns, is_own
+from kvnode.cli.flags import Command, Flag, by_spelling, columns, is_own
 from kvnode.cli.printing import discard_output, report
 from kvnode.cli.session import GLOBAL
 
@@ -171,7 +171,8 @@ def _run(name: str, words: list[str]) -> int:
     found = load(name)
     if isinstance(found, Command):
         return found(name, words)
-    at = _command_at(words)
+    flags = [flag for command in found.values() for flag in command.flags] if is_own(name) else []
+    at = _command_at(words, flags)
     if "" in found and (at is None or words[at] not in found.keys() - {""}):
         return found[""](name, words)
     if at is None:
@@ -201,10 +202,12 @@ def split(words: list[str]) -> tuple[str, list[str]]:
     return ("serve", words) if at is None else (words[at], words[:at] + words[at + 1 :])
 
 
-def _command_at(words: list[str], known_only: bool = False) -> int | None:
+def _command_at(
+    words: list[str], flags: Sequence[Flag] = (), known_only: bool = False
+) -> int | None:
     """Returns the index of the first positional argument, or None if there is none. With
-    `known_only`, also returns None if a flag that is not in GLOBAL precedes it."""
-    known = by_spelling(GLOBAL)
+    `known_only`, also returns None if a flag that is not in `flags` or GLOBAL precedes it."""
+    known = by_spelling((*flags, *GLOBAL))
     at = 0
     while at < len(words) and words[at].startswith("-"):
         word = words[at]

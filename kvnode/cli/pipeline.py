@@ -32,7 +32,17 @@ from kvnode.cli.fault import (
     EXIT_UNKNOWN,
     Fault,
 )
-from kvnode.cli.flags import Args, Flag, choice, command, number, positional, switch, when
+from kvnode.cli.flags import (
+    Args,
+    Flag,
+    choice,
+    command,
+    number,
+    positional,
+    refuse_both,
+    switch,
+    when,
+)
 from kvnode.cli.guesses import REVERT_OR_ROLLBACK
 from kvnode.cli.printing import report, write_line
 from kvnode.cli.session import GLOBAL, client_command, connect, output
@@ -178,8 +188,7 @@ def diff(args: Args) -> int:
     with _session(args) as (client, display):
         archive = open_source(args, display.progress)
         is_past = archive or args.at
-        source_flags = args.source_endpoints, args.source_prefix, args.source_at or None
-        if is_past and not args.positional and source_flags == (None, None, None):
+        if is_past and not args.positional and not _given_source_flags(args):
             plan = plan_since(client, prefix=args.prefix, since=args.at, exclude=_patterns(args),
                               archive=archive, progress=display.progress)
             display.remarks(plan)
@@ -346,7 +355,8 @@ def export(args: Args) -> None:
     """
     from kvnode import pipeline
 
-    args.no_progress |= args.output == "-" and sys.stdout.isatty()  # a bar would mix with the data
+    if args.output == "-" and sys.stdout.isatty():
+        args.progress = False       # a bar would mix with the data
     with _reading(args) as (store, display):
         display.exported(pipeline.export(
             store, sys.stdout.buffer if args.output == "-" else args.output, prefix=args.prefix,
@@ -439,6 +449,7 @@ def _reading(args: Args) -> Iterator[tuple[Client | RecordedPast, Display]]:
 def _display(args: Args) -> Iterator[Display]:
     from kvnode.cli.pipeline_output import Display
 
+    refuse_both(args, "progress", "no-progress")
     as_json = output(args, "fields", "protobuf", "table").name == "json"
     with_bar = sys.stderr.isatty() if args.progress is None else args.progress
     display = Display(as_json, with_bar and not args.no_progress)
@@ -478,9 +489,8 @@ def _plan_import(
             positional(args, 0, "give either files or --source-endpoints, not both")
             source = pipeline.Store(
                 stack.enter_context(_connect_source(args)), args.source_prefix, args.source_at)
-        elif args.source_prefix is not None or args.source_at:
-            given = "--source-at" if args.source_at else "--source-prefix"
-            raise Fault(f"{given} needs --source-endpoints", EXIT_ARGS)
+        elif given := _given_source_flags(args):
+            raise Fault(f"{given[0]} needs --source-endpoints", EXIT_ARGS)
         else:
             source = _files(args)
         with _source_faults(args):
@@ -491,6 +501,11 @@ def _plan_import(
                 revision=revision, progress=display.progress)
     display.remarks(plan)
     return plan
+
+
+def _given_source_flags(args: Args) -> list[str]:
+    return [flag.spellings[-1] for flag in _SOURCE_FLAGS
+            if flag.name.startswith("source_") and getattr(args, flag.name) != flag.default]
 
 
 def _files(args: Args) -> Files:

@@ -12,6 +12,7 @@ from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING, Any, TypeVar
 
+from kvnode.base.durations import parse_duration
 from kvnode.base.errors import CallerError, RequestError, UnavailableError
 from kvnode.cli.fault import EXIT_ARGS, Fault, hint_for
 from kvnode.cli.flags import Args, Flag, choice, command, switch
@@ -104,23 +105,14 @@ def read_context(name: str) -> dict[str, str]:
     return {key: value for key, _, value in (line.partition("=") for line in text.splitlines())}
 
 
-def parse_seconds(name: str, text: str, positive: bool = False) -> float:
-    """Parses the duration given to the flag `name`. Errors: Fault."""
-    from kvnode.base.durations import parse_duration
-
-    try:
-        seconds = parse_duration(text)
-        if positive and seconds <= 0:
-            raise ValueError("must be more than 0")
-    except ValueError as error:
-        raise Fault(f'invalid argument "{text}" for "--{name}" flag: {error}', EXIT_ARGS) from None
-    return seconds
-
-
 def command_timeout(args: Args, default: float) -> float:
-    """Returns --command-timeout in seconds."""
+    """Returns --command-timeout in seconds, by etcdctl's rules. Errors: Fault."""
     text = flag(args, "command_timeout")
-    return default if text is None else max(0.0, parse_seconds("command-timeout", text))
+    try:
+        return default if text is None else max(0.0, parse_duration(text))
+    except ValueError as error:
+        raise Fault(f'invalid argument "{text}" for "--command-timeout" flag: {error}',
+                    EXIT_ARGS) from None
 
 
 def endpoints(args: Args) -> list[str]:

@@ -16,9 +16,9 @@ from typing import Any, NoReturn
 
 from kvnode.base.errors import UnavailableError
 from kvnode.cli.fault import EXIT_ARGS, Fault, hint_for
-from kvnode.cli.flags import Args, Flag, number, positional, switch
+from kvnode.cli.flags import Args, Flag, number, positional, seconds, switch
 from kvnode.cli.printing import report
-from kvnode.cli.session import client_command, connect_with, parse_seconds, warn_if_unavailable
+from kvnode.cli.session import client_command, connect_with, warn_if_unavailable
 from kvnode.client.async_client import AsyncClient
 from kvnode.client.threads import in_thread
 from kvnode.sidecar.feed import Feed
@@ -44,8 +44,8 @@ def _mode(text: str) -> int:
     switch("follow", "Keep running, and render again after each change"),
     Flag("check", "Shell command that must accept the new contents, in {file}", "", "CHECK"),
     Flag("reload", "Shell command to run after the file has changed", "", "CMD"),
-    Flag("timeout", "Kill a check or a reload after this long  [30s]", "30s", "DURATION"),
-    Flag("settle", "Wait until the changes have paused this long  [0s]", "0s", "DURATION"),
+    seconds("timeout", "Kill a check or a reload after this long  [30s]", 30.0),
+    seconds("settle", "Wait until the changes have paused this long  [0s]", 0.0, allow_zero=True),
     Flag("mode", "The file's mode  [as it is, or 0600]", None, "OCTAL", parse=_mode),
 )
 def render(args: Args) -> None:
@@ -67,9 +67,9 @@ def render(args: Args) -> None:
     if args.check and PLACEHOLDER not in args.check:
         raise Fault(f"--check lacks {PLACEHOLDER}, so it would not see the new contents", EXIT_ARGS,
                     f"it runs before the file is replaced: --check 'nginx -t -c {PLACEHOLDER}'")
-    prefix, settle = _prefix(args), parse_seconds("settle", args.settle)
+    prefix = _prefix(args)
     file = RenderedFile(Template(template), Path(path), args.check, args.reload,
-                        parse_seconds("timeout", args.timeout, positive=True), args.mode)
+                        args.timeout, args.mode)
 
     async def run(client: AsyncClient) -> None:
         async with client:
@@ -77,7 +77,7 @@ def render(args: Args) -> None:
             if not args.follow:
                 return await file.update(await feed)
             await _wait_open(feed)
-            await file.follow(feed, settle)
+            await file.follow(feed, args.settle)
 
     if not _run(run(connect_with(AsyncClient, args))) and not args.follow:
         raise KeyboardInterrupt
@@ -148,8 +148,8 @@ def _become(command: list[str], variables: dict[bytes, bytes]) -> NoReturn:
 @client_command(
     "NAME ADDRESS",
     Flag("check", "A URL that must answer with 2xx, or a shell command", None, "CHECK"),
-    Flag("every", "Pause between checks  [2s]", "2s", "DURATION"),
-    Flag("timeout", "A check that takes longer has failed  [5s]", "5s", "DURATION"),
+    seconds("every", "Pause between checks  [2s]", 2.0),
+    seconds("timeout", "A check that takes longer has failed  [5s]", 5.0),
     number("ttl", "Seconds for which the entry outlives a killed process  [10]", 10, 1),
     Flag("dns", "Also write a record with this name for CoreDNS", "", "NAME"),
     Flag("dns-path", "The path in CoreDNS's etcd plugin  [/skydns]", "/skydns", "PREFIX"),
@@ -163,15 +163,13 @@ def register(args: Args) -> None:
     itself after an outage.
     """
     name, address = positional(args, 2, "register takes a service's name and its HOST:PORT")
-    interval, timeout = (parse_seconds(flag, getattr(args, flag), positive=True)
-                         for flag in ("every", "timeout"))
 
     async def run(client: AsyncClient) -> None:
         async with client:
             try:
                 entry = client.register(
-                    name, address, check=args.check, ttl=args.ttl, interval=interval,
-                    check_timeout=timeout, dns=args.dns, dns_path=args.dns_path)
+                    name, address, check=args.check, ttl=args.ttl, interval=args.every,
+                    check_timeout=args.timeout, dns=args.dns, dns_path=args.dns_path)
             except UnicodeError:
                 raise       # `main` explains it
             except ValueError as error:

@@ -127,6 +127,31 @@ def test_wrong_flags_have_one_status(bare: Run, name: str) -> None:
     assert [word for word in wrong if bare(*name.split(), word).status != EXIT_ARGS] == []
 
 
+def test_all_durations_have_the_same_form() -> None:
+    for command in OWN.values():
+        for flag in command.flags:
+            if flag.metavar == "DURATION":
+                assert flag.parse("1d1.5s") == 86401.5
+                for wrong in "-1s", "5", "", "9" * 400 + "s":
+                    with pytest.raises(ValueError, match="must be"):
+                        flag.parse(wrong)
+
+
+def test_a_subcommand_may_follow_flags(bare: Run) -> None:
+    for typed, name in {"backup --archive a list": "backup list",
+                        "backup --archive list": "backup",
+                        "backup --data-dir verify restore": "backup restore",
+                        "bench --rate 5 sweep put": "bench sweep"}.items():
+        assert bare(*typed.split(), "--help").out.startswith(f"Usage: kvnode {name} [".encode())
+
+
+def test_a_context_is_never_taken_for_a_temporary_file(bare: Run) -> None:
+    assert bare("context", "save", "a.part", "--user=ann").status == EXIT_ARGS
+    assert bare("context", "save", "a", "--user=ann").status == 0
+    Path("kvnode/contexts/b.part").touch()
+    assert bare("context", "list").out == b"  a\n"
+
+
 def test_a_value_that_looks_like_a_flag_can_be_attached() -> None:
     assert OWN["import"].parse("import", ["-m=--dry-run"]).message == "--dry-run"
     assert OWN["import"].parse("import", ["-m", "- a list"]).message == "- a list"
@@ -171,6 +196,13 @@ def test_etcdctl_commands_keep_their_rules(bare: Run) -> None:
     ("import --from-key a", "mean --source-key?"),
     ("import --from-revision 3", "mean --source-at?"),
     ("import - -m --dry-run", "needs an argument: -m"),
+    ("import - -m --dryrun", "needs an argument: -m"),
+    ("import - --source-user ann", "--source-user needs --source-endpoints"),
+    ("diff --at 2 --source-cert a", "--source-cert needs --source-endpoints"),
+    ("du --progress --no-progress", "choose one"),
+    ("export --history a", "mean --timeline?"),
+    ("backup restore --timeline a", "`kvnode backup restore NAME`"),
+    ("backup verify --timeline a", "`kvnode backup verify NAME`"),
     ("import - -m a --message b", "--message is given twice"),
     ("exec --prefix /base/ --prefix /shop/ -- false", "--prefix is given twice"),
     ("render a b --watch", "mean --follow?"),
