@@ -263,6 +263,9 @@ class Code(IntEnum):
         "kvnode: the message is longer than 1,024 bytes: shorten it")
     NOT_UPGRADED = 72, Grpc.FAILED_PRECONDITION, (
         "kvnode: the upgrade can't be finished until every member runs the new version")
+    DELETE_TOO_LARGE = 73, Grpc.INVALID_ARGUMENT, (
+        "kvnode: the delete does not fit the memory limit: delete smaller ranges, or raise the "
+        "limit on all members")
 
 
 STATUS = {code: code.status for code in Code}

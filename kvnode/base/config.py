@@ -281,6 +281,16 @@ class Config:
         return not sys.stderr.isatty() if self.log_format == "auto" else self.log_format == "json"
 
     @property
+    def request_seconds(self) -> float:
+        """etcd's request timeout."""
+        return 5 + 2 * self.election_timeout / 1000
+
+    @property
+    def stall_seconds(self) -> float:
+        """The stall timeout. It has a minimum, because a fast network makes no disk faster."""
+        return max(1.0, self.election_timeout / 1000)
+
+    @property
     def fixed_memory_bytes(self) -> int:
         """The memory of the node's processes without their buffers."""
         uses_crypto = self.client_tls.used or self.peer_tls.used or self.auth_token != "simple"
@@ -292,6 +302,11 @@ class Config:
         if not self.memory_limit_bytes:
             return memory_plan.Buffers()
         return memory_plan.buffers_within(self.memory_limit_bytes - self.fixed_memory_bytes)
+
+    @property
+    def delete_bytes_max(self) -> int:
+        """The memory that a delete could take if all buffers were empty, or 0 without a limit."""
+        return max(0, self.memory_limit_bytes - self.fixed_memory_bytes)
 
     @property
     def one_client_bytes(self) -> int:

@@ -80,6 +80,7 @@ cdef class Proposer:
         bint closed_to_all     # including serializable reads and Python's own
         readonly bint session_ended    # the own session has expired, so nothing is executed
         readonly uint64_t open_bytes
+        uint64_t delete_bytes_max      # 0 without a memory limit
 
     # Queues a key-value request, or returns the CODE_* that the caller must refuse it with.
     # Returns CODE_UNKNOWN_KIND for all other kinds.

@@ -17,6 +17,8 @@ Invariants:
      with further scans are served round-robin, so the log never holds a long queue of expensive
      requests.
   7. While a disk is full, only writes that can't add data are proposed.
+  8. Under a memory limit, a delete that can't fit is refused. Other deletes, and revokes, count as
+     scans by their share of the memory. So those that reach the log together fit together.
 
 envelope.pyx describes the layout of groups and results.
 """
@@ -25,6 +27,7 @@ from cython.operator cimport dereference
 from libc.stdlib cimport calloc, free, malloc
 from libc.string cimport memcpy, memset
 
+from kvnode._core.auth.grants cimport grants_request
 from kvnode._core.bytes.buf cimport (
     kv_arena, kv_arena_free, kv_arena_init, kv_arena_reset, kv_buf_clear, kv_buf_free,
     kv_buf_trim, kv_put_bytes, kv_rd, kv_rd_init, kv_slice, kv_store_u32,
@@ -41,7 +44,9 @@ from kvnode._core.codec.kv_messages cimport (
     CompactReq, PutReq, RangeReq, TxnReq, decode_compact, decode_put, decode_range, decode_txn,
 )
 from kvnode._core.codec.lease_messages cimport lease_grant_complete
+from kvnode._core.gateway.delete_memory cimport delete_memory
 from kvnode._core.gateway.read_queue cimport READ_SERIALIZABLE, READ_TXN
+from kvnode._core.mvcc.ranges cimport RangeReader
 from kvnode._core.mvcc.txn_executor cimport txn_has_put
 from kvnode._core.shared.codes cimport *
 from kvnode._core.shared.counters cimport (
@@ -61,6 +66,7 @@ from kvnode.base.limits import (
 cdef enum:
     RELEASE_MAX = 100            # waiting requests released per client and turn
     ARENA_KEEP_REQUEST_BYTES = 65536     # a decoded Txn is up to 36 times its size
+    DELETES_PART = 4             # of the memory: other gateways add to the same entry
     SHORTAGE_ALL = 2             # storage/disk_space.Shortage
 
 cdef size_t overhead_bytes = GRPC_OVERHEAD_BYTES
@@ -91,6 +97,23 @@ cdef bint may_add_data(int kind, const uint8_t *p, size_t n, kv_arena *arena) no
     return decode_txn(p, n, &txn, arena) != CODE_OK or txn_has_put(&txn)
 
 
+cdef uint64_t memory_for(Proposer proposer, uint32_t user, int kind, kv_slice body) except? 0:
+    """Estimates a valid write's deletes. A user without permission learns nothing from it."""
+    cdef Admission admission = proposer.admission
+    found = admission.newest()
+    if not isinstance(found, RangeReader):
+        return 0
+    cdef RangeReader reader = found
+    admission.use_snapshot(reader)
+    if admission.on and grants_request(
+            &admission.grants, &reader.store.ops, reader.txn, user, kind, body) != CODE_OK:
+        return 0
+    size = delete_memory(reader, kind, body, proposer.delete_bytes_max, &proposer.arena)
+    if body.n > ARENA_KEEP_REQUEST_BYTES:
+        kv_arena_free(&proposer.arena)
+    return size
+
+
 cdef size_t summary_bytes(const uint8_t *p, size_t n) noexcept nogil:
     """Returns how much of a response goes with APPLIED: its header and `succeeded`."""
     cdef size_t size = min(n, 2 + <size_t> p[1]) if n > 1 else 0      # a header is under 128 bytes
@@ -119,7 +142,8 @@ cdef class Proposer:
                   CompactionWaiters freed not None, ReadQueue queue not None,
                   Admission admission not None, *, member,
                   incarnation, max_request_bytes, max_batch_bytes, max_txn_ops,
-                  SharedCounters counters=None):
+                  SharedCounters counters=None, delete_bytes_max=0):
+        self.delete_bytes_max = delete_bytes_max
         self.counters = counters
         self.scans_max = OPEN_SCANS_MAX
         self.writers = writers
@@ -202,6 +226,12 @@ cdef class Proposer:
         cdef uint64_t shortage = shortage_of(self.counters)
         if shortage and (shortage == SHORTAGE_ALL or may_add_data(kind, p, n, &self.arena)):
             return CODE_NO_SPACE
+        cdef uint64_t memory, memory_max = self.delete_bytes_max
+        if memory_max and (kind == KIND_LEASE_REVOKE or (shape.scans and kind != KIND_PUBLISH)):
+            memory = memory_for(self, ref.user, kind, kv_slice(p, n))
+            if memory > memory_max and kind != KIND_LEASE_REVOKE:   # a lease would expire anyway
+                return CODE_DELETE_TOO_LARGE
+            shape.scans += memory * DELETES_PART * self.scans_max // memory_max
         cdef int scans = min(shape.scans, <size_t> self.scans_max)
         if kind in (KIND_TXN_BATCH, KIND_PUBLISH) and shape.writes == 0:
             scans = self.scans_max       # it needs no write permission, so it always runs alone

@@ -135,7 +135,8 @@ cdef enum:
     CODE_TIME_NOT_ALLOWED = 70
     CODE_MESSAGE_TOO_LONG = 71
     CODE_NOT_UPGRADED = 72
-    CODE_COUNT = 73
+    CODE_DELETE_TOO_LARGE = 73
+    CODE_COUNT = 74
 # constants: end
 
 cdef enum:

@@ -174,6 +174,7 @@ class Gateway:
             member=start.member, incarnation=self.incarnation,
             max_request_bytes=config.max_request_bytes, max_batch_bytes=self.batch_max,
             max_txn_ops=config.max_txn_ops, counters=self.counters,
+            delete_bytes_max=config.delete_bytes_max,
         )
         self.requests = OwnRequests(self.proposer, own, self.turns)
 
