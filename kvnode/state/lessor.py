@@ -9,7 +9,9 @@ Lease time is monotonic time minus pauses. A pause is a period in which keep-ali
 arrived: this process was stalled (SIGSTOP, a frozen machine), or a gateway that carries keep-alives
 sent no heartbeat. A grace period of the same length follows, at most GRACE_US, so that keep-alives
 waiting in sockets are read before anything expires. A gateway that is silent for SILENT_US_MAX is
-ignored, because its clients have moved or gone.
+ignored, because its clients have moved or gone. A process that stalls again and again is slow, and
+reads keep-alives in between. After STALLS_MAX stalls in a row, each counts as STALL_US of lease
+time, so that leases still expire.
 
 Invariants:
   1. A revoke is proposed only when the lease's TTL has passed in lease time since its grant, its
@@ -23,30 +25,35 @@ Invariants:
      could end a later lease with the same id.
   4. The log never holds a shorter remaining time than a later response promised. If a lease has
      one, its keep-alives are answered only after a checkpoint of 0 was applied.
+  5. A batch of several revokes deletes a bounded number of keys, as counted when it is proposed.
 
 The caller confirms leadership and sends the responses. The gateway enforces the minimum TTL.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from dataclasses import dataclass
+from itertools import islice
 from typing import NamedTuple
 
 from kvnode._core.codec.envelope import build_batch
 from kvnode._core.codec.messages import encode_checkpoints, encode_lease
 from kvnode._core.lease.lease_clock import LeaseClock
-from kvnode._core.storage.store_txn import ReadTxn
+from kvnode._core.storage.store_txn import TREE_LEASE_KEYS, ReadTxn
 from kvnode.base.authors import EXPIRY
 from kvnode.base.codes import Kind
 from kvnode.state.debt import Debt
 
 CHECKPOINT_SECONDS = 300       # etcd's interval: longer leases are checkpointed this often
-REVOKES_FIRST = 100            # in a batch, until it is known how many keys the due leases have
-BATCH_DELETES = 1000           # leases and their keys that a batch aims for: 7 ms to apply
+BATCH_LEASES = 500             # with one key each, they take 7 ms to apply
+BATCH_KEYS = 1000
+BATCH_KEYS_OWED = 20_000       # while grants owe a debt: 8 MB, which fits the lowest memory limit
 BATCH_US_MAX = 1_000_000       # the longest wait for a batch, which the CORRUPT alarm may refuse
 CHECKPOINTS_MAX = 1000         # in one proposal, as etcd
 STALL_US = 500_000             # a longer gap between ticks is a pause
+STALLS_MAX = 10
+CALM_US = 2_000_000            # this long without a stall ends a row of them
 SILENT_US = 1_000_000          # so is a longer gap between a gateway's heartbeats
 SILENT_US_MAX = 60_000_000
 GRACE_US = 1_000_000
@@ -69,24 +76,34 @@ class _Batch:
     is_full: bool = False       # more leases may be due
     proposed_at: int = 0
     revoked: int = 0
-    keys: int = 0
 
     @property
     def is_applied(self) -> bool:
         return self.revoked >= self.count
 
-    def next_count(self) -> int:
-        """Returns the size of the next batch, assuming that its leases have as many keys."""
-        if not (self.count and self.is_applied):
-            return REVOKES_FIRST
-        fitting = BATCH_DELETES * self.revoked // (self.revoked + self.keys)
-        return max(1, min(fitting, max(2 * self.count, REVOKES_FIRST)))
+
+def count_fitting(txn: ReadTxn, leases: list[int], keys_max: int) -> int:
+    """Returns how many of the first `leases` have at most `keys_max` keys together."""
+    keys_left = keys_max
+    for count, lease in enumerate(leases):
+        prefix = lease.to_bytes(8, "big", signed=True)
+        attached = txn.items(TREE_LEASE_KEYS, prefix, prefix + b"\xff")
+        keys_left -= len(list(islice(attached, keys_left + 1)))
+        if keys_left < 0:
+            return count
+    return len(leases)
 
 
 class Lessor:
-    """Tracks the leases during one term of leadership."""
+    """Tracks the leases during one term of leadership.
 
-    def __init__(self, checkpoint_seconds: int = CHECKPOINT_SECONDS) -> None:
+    `fitting(leases, keys_max)` runs `count_fitting` on the current database.
+    """
+
+    def __init__(
+        self, fitting: Callable[[list[int], int], int], checkpoint_seconds: int = CHECKPOINT_SECONDS
+    ) -> None:
+        self._fitting = fitting
         self.clock = LeaseClock(checkpoint_seconds)
         self.index = 0                # the table includes the events up to this log index
         self.loaded = False
@@ -94,6 +111,8 @@ class Lessor:
         self._paused = 0              # microseconds
         self._ticked: int | None = None
         self._grace_until = 0
+        self._stalls = 0              # in a row
+        self._resumed_at = 0          # after the last of them
         self._stalled_since: int | None = None
         self._batch = _Batch()
         self._debt = Debt()
@@ -113,8 +132,13 @@ class Lessor:
         self._ticked = now
         passed = now - before
         if passed > STALL_US:
-            self._pause(now, passed, passed)
-            return
+            self._stalls = self._stalls + 1 if before < self._resumed_at + CALM_US else 1
+            self._resumed_at = now
+            if self._stalls <= STALLS_MAX:
+                self._pause(now, passed, passed)
+                return
+            self._paused += passed - STALL_US
+            before, passed = now - STALL_US, STALL_US
         silent = max((now - at for at in heartbeats if now - at < SILENT_US_MAX), default=0)
         if silent > SILENT_US:
             if self._stalled_since is None:
@@ -161,11 +185,10 @@ class Lessor:
 
     def on_events(self, rows: bytes, now: int) -> None:
         """Applies the lease events in `rows`."""
-        granted, revoked, keys = self.clock.on_events(rows, self.index, self.time(now))
+        granted, revoked = self.clock.on_events(rows, self.index, self.time(now))
         self.granted += granted
         self.revoked += revoked
         self._batch.revoked += revoked
-        self._batch.keys += keys
         if self._batch.is_full:
             self._debt.charge(granted)
 
@@ -219,13 +242,16 @@ class Lessor:
         last = self._batch
         if not last.is_applied and time < last.proposed_at + BATCH_US_MAX:
             return []
-        count_max = last.next_count() + self._debt.owed
+        count_max = BATCH_LEASES + self._debt.owed
+        keys_max = BATCH_KEYS_OWED if self._debt.is_due else BATCH_KEYS
         self._debt.clear()
         self.expired -= self.clock.not_proposed(self._applied)      # those that are still there
         self._applied.clear()
-        ended = self.clock.due(time, count_max)
-        self._batch = _Batch(len(ended), len(ended) == count_max, time)
-        return ended
+        due = self.clock.due(time, count_max)
+        count = max(1, self._fitting(due, keys_max)) if len(due) > 1 else len(due)
+        self.clock.not_proposed(due[count:])
+        self._batch = _Batch(count, count < len(due) or count == count_max, time)
+        return due[:count]
 
     def final_checkpoints(self, now: int) -> list[Work]:
         """Returns checkpoints for all leases that have used some time. Called at shutdown."""

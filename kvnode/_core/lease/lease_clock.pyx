@@ -134,10 +134,10 @@ cdef class LeaseClock:
     def on_events(self, bytes rows not None, uint64_t after_index, int64_t now):
         """Applies the LeaseEvents in `rows` that are newer than `after_index`.
 
-        Returns the numbers of granted leases, of revoked leases, and of the keys of those.
+        Returns the numbers of granted and of revoked leases.
         """
         cdef const LeaseEvent *e = <const LeaseEvent *>slice_of(rows).p
-        cdef size_t i, granted = 0, revoked = 0, keys = 0
+        cdef size_t i, granted = 0, revoked = 0
         cdef Slot *s
         for i in range(len(rows) // sizeof(LeaseEvent)):
             if e[i].index <= after_index:
@@ -148,13 +148,12 @@ cdef class LeaseClock:
             elif e[i].what == LEASE_REVOKED:
                 self.slots.erase(mix(e[i].id))
                 revoked += 1
-                keys += e[i].remaining
             elif e[i].what == LEASE_CHECKPOINTED:
                 s = self.find(e[i].id)
                 if s != NULL:
                     s.persisted = e[i].remaining
                     s.clearing = False
-        return granted, revoked, keys
+        return granted, revoked
 
     # --- requests
 

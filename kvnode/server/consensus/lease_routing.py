@@ -41,7 +41,6 @@ class LeaseRequest:
     number: int = 0             # assigned by the member that forwards it
     round: int | None = None    # its quorum round: None before it starts, 0 when it is done
     need: int = 0               # the round's read index, which the lease table must reach
-    renewed: bool = False       # its leases have been renewed since it arrived
     waits: bool = False         # it is waiting for a lease checkpoint
     sent_to: int = 0
     sent_at: float = 0.0

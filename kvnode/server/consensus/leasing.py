@@ -6,15 +6,16 @@ Other members forward their requests (`lease_routing`).
 
 A new leader loads the table once its applier has sent its first report and has applied the term's
 first entry. It reads one slice per turn from a read-only database, then closes the database so that
-it pins no generation. If there are no leases, it does not open the database.
+it pins no generation. If there are no leases, it does not open the database. It opens it again
+for a moment when several leases are due, to count their keys.
 
 Invariants:
   1. A request is answered from a table that contains every change acknowledged before the request's
      quorum round started. A sole voter needs no round. The table is complete when the last LEASES
      frame has the index in the applier's shared counter, because the applier stores that counter
      before it sends results. The frame may arrive after them, or be lost with its applier.
-  2. Keep-alives that have arrived count before any lease expires. `on_tick` renews them first, even
-     if their round is still in progress.
+  2. Keep-alives that have arrived count before any lease expires. `on_tick` renews them first, for
+     as long as they wait for their round or for a busy applier.
   3. Lease events arrive in apply order and without gaps from the table's index on. They use one
      link, whose first frame is at or below the index at which the table is read.
 """
@@ -24,10 +25,12 @@ from __future__ import annotations
 import logging
 from collections import deque
 from collections.abc import Callable
+from contextlib import closing
 from typing import TYPE_CHECKING
 
 from kvnode._core.shared import counters as slots
 from kvnode._core.shared.counters import APPLIED, GATEWAY_LIVENESS, LEASES, SharedCounters
+from kvnode.base.errors import DiskError
 from kvnode.net.frames import Frame, LeaseAnswer, LeaseChanges, LeaseQuery
 from kvnode.net.link import Endpoint, Peer
 from kvnode.raft.node import Node
@@ -37,7 +40,7 @@ from kvnode.server.consensus.member_links import MemberLinks
 from kvnode.server.consensus.proposals import Proposals
 from kvnode.server.loop import Loop
 from kvnode.server.process import Start
-from kvnode.state.lessor import CHECKPOINT_SECONDS, Lessor, Work
+from kvnode.state.lessor import CHECKPOINT_SECONDS, Lessor, Work, count_fitting
 from kvnode.storage.flushed import applied_position
 
 if TYPE_CHECKING:
@@ -63,7 +66,7 @@ class LeaseKeeper:
         self.node = node
         self.counters = counters
         self.proposals = proposals
-        self.lessor = Lessor(CHECKPOINT_SECONDS)
+        self.lessor = Lessor(self._count_fitting, CHECKPOINT_SECONDS)
         self.requests = LeaseRequests(node, server, members)
         self.term = 0                      # the term of the table; 0 without a table
         self.reported: int | None = None   # the index in the current applier's last LEASES frame
@@ -167,6 +170,13 @@ class LeaseKeeper:
         log.info("leases loaded", extra={"fields": {"leases": self.lessor.clock.count,
                  "applied": self.table_index, "term": self.term}})
 
+    def _count_fitting(self, leases: list[int], keys_max: int) -> int:
+        try:
+            with closing(self.read_database()) as store, store.begin_read() as txn:
+                return count_fitting(txn, leases, keys_max)
+        except DiskError:       # the applier may be enlarging or replacing the database
+            return 0
+
     def _close_database(self) -> None:
         if self.snapshot is not None:
             self.snapshot.end()
@@ -199,9 +209,8 @@ class LeaseKeeper:
         if not self._table_ready():
             return
         for request in self.requests.open:
-            if request.kind == Frame.KEEP_ALIVE and not request.renewed:
+            if request.kind == Frame.KEEP_ALIVE:
                 lessor.renew(request.query.ids, now, count=False)
-                request.renewed = True
         while self.appended and self.appended[0][0] <= self._known_index():
             lessor.on_applied(self.appended.popleft()[1])
         if lessor.clock.count:
@@ -247,7 +256,7 @@ class LeaseKeeper:
         if request.kind == Frame.KEEP_ALIVE:
             values, clear = lessor.renew(ids, now, count=not request.waits)
             if clear:
-                request.renewed = request.waits = True
+                request.waits = True
                 work = lessor.clearing(ids)
                 if work is not None:
                     self._propose(work)

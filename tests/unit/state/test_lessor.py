@@ -12,18 +12,21 @@ from kvnode._core.lease.lease_clock import LeaseClock
 from kvnode._core.state.machine import Machine
 from kvnode.base.codes import Kind
 from kvnode.state.lessor import (
-    BATCH_DELETES,
+    BATCH_KEYS,
+    BATCH_KEYS_OWED,
+    BATCH_LEASES,
     BATCH_US_MAX,
     GRACE_US,
-    REVOKES_FIRST,
     SILENT_US,
     SILENT_US_MAX,
     STALL_US,
+    STALLS_MAX,
     Lessor,
+    count_fitting,
 )
 from tests.ext.codec_probe import parse_batch, parse_lease
 from tests.ext.memory_store import MemStore
-from tests.oracle.requests import Group, LeaseCheckpoint, LeaseGrant
+from tests.oracle.requests import Group, LeaseCheckpoint, LeaseGrant, Put
 from tests.support.state_machine import encode_entry
 
 SECOND = 1_000_000
@@ -46,7 +49,8 @@ class World:
 
     def __init__(self, **settings: int) -> None:
         self.now = 10 * SECOND
-        self.lessor = Lessor(**settings)
+        self.keys = 1                          # of each lease
+        self.lessor = Lessor(lambda due, keys_max: min(len(due), keys_max // self.keys), **settings)
         self.lessor.tick(self.now)
         self.lessor.load_done(0, self.now)
         self.index = 0
@@ -193,6 +197,17 @@ def test_slow_ticks_are_not_a_stall() -> None:
     assert [world.tick(STALL_US) for _ in range(4)][-1] == [7]
 
 
+@pytest.mark.parametrize("gaps", [[STALL_US + 1], [5 * SECOND], [SECOND, TICK, TICK]])
+def test_leases_expire_in_a_process_that_stalls_all_the_time(gaps: list[int]) -> None:
+    world = World()
+    world.grant(7, 2)
+    world.grant(8, 2)
+    for gap in gaps * (STALLS_MAX + 6):
+        world.tick(gap)
+        world.keep(8)
+    assert list(world.ended) == [7]
+
+
 def overdue(count: int) -> World:
     """Returns a world in which `count` leases are due."""
     world = World()
@@ -201,25 +216,45 @@ def overdue(count: int) -> World:
     return world
 
 
-def next_batch(world: World, keys: int = 0) -> int:
-    """Applies a batch of revokes without a tick, with `keys` per lease. Returns its size."""
+def next_batch(world: World) -> int:
+    """Applies a batch of revokes without a tick. Returns its size."""
     (work,) = world.lessor.work(world.now)
     assert not world.lessor.is_behind and not world.lessor.work(world.now), "one batch at a time"
-    events = [(world.index + 1, lease, 0, keys, REVOKED) for lease in work.ids]
+    events = [(world.index + 1, lease, 0, world.keys, REVOKED) for lease in work.ids]
     world.lessor.on_events(rows(*events), world.now)
     return len(work.ids)
 
 
-@pytest.mark.parametrize(("leases", "keys", "batches"), [(30_000, 1, 62), (500, 199, 81)])
+@pytest.mark.parametrize(("leases", "keys", "batches"),
+                         [(5000, 1, 10), (500, 199, 100), (100, 4000, 100)])
 def test_batches_follow_each_other_and_delete_a_bounded_number_of_keys(
     leases: int, keys: int, batches: int
 ) -> None:
     world = overdue(leases)
-    counts = [next_batch(world, keys)]
+    world.keys = keys
+    counts = [next_batch(world)]
     while world.lessor.is_behind and world.lessor.clock.count:
-        counts.append(next_batch(world, keys))
+        counts.append(next_batch(world))
     assert sum(counts) == leases and len(counts) == batches
-    assert counts[0] == REVOKES_FIRST and max(counts[1:]) * (1 + keys) <= BATCH_DELETES
+    assert max(counts) * keys <= max(keys, BATCH_KEYS)
+
+
+def test_grants_do_not_lift_the_bound_on_keys() -> None:
+    world = overdue(100)
+    world.keys = 4000
+    next_batch(world)
+    for lease in range(1000, 2000):
+        world.grant(lease, 60)
+    assert next_batch(world) * world.keys == BATCH_KEYS_OWED
+
+
+def test_the_keys_of_due_leases_are_counted_in_the_database() -> None:
+    store, keys = MemStore(), {1: 3, 2: 0, -1: 5, 3: 1}
+    writes = [LeaseGrant(lease, 9) for lease in keys]
+    writes += [Put(b"%d/%d" % (lease, n), b"", lease) for lease in keys for n in range(keys[lease])]
+    Machine(store, 1, 1).apply(encode_entry(1, 1, [Group(writes)]))
+    with store.begin_read() as txn:
+        assert [count_fitting(txn, list(keys), n) for n in (2, 3, 7, 8, 9)] == [0, 2, 2, 3, 4]
 
 
 def test_expiry_rests_between_batches_but_grants_do_not_outrun_it() -> None:
@@ -229,11 +264,11 @@ def test_expiry_rests_between_batches_but_grants_do_not_outrun_it() -> None:
     for lease in range(10_000, 20_000):
         world.grant(lease, 0)
     assert world.lessor.rest_us(world.now + 7000) == 0
-    assert next_batch(world) == 11_000 - REVOKES_FIRST and not world.lessor.is_behind
+    assert next_batch(world) == 11_000 - BATCH_LEASES and not world.lessor.is_behind
 
 
 def test_a_batch_without_effect_delays_the_next_one_only_for_a_while() -> None:
-    world = overdue(REVOKES_FIRST + 1)
+    world = overdue(BATCH_LEASES + 1)
     assert world.lessor.work(world.now)
     assert [len(world.tick()) for _ in range(BATCH_US_MAX // TICK)][-2:] == [0, 1]
 
@@ -306,7 +341,7 @@ def test_loading_gives_each_lease_its_persisted_time_from_now() -> None:
     grants = [Group([LeaseGrant(lease, 100) for lease in range(1, 30)])]
     machine.apply(encode_entry(1, 1, grants))
     machine.apply(encode_entry(2, 1, [Group([LeaseCheckpoint(((7, 33), (9, 1)))])]))
-    lessor, now = Lessor(), 5 * SECOND
+    lessor, now = Lessor(lambda due, _: len(due)), 5 * SECOND
     lessor.tick(now)
     start: bytes | None = bytes(8)
     with store.begin_read() as txn:
