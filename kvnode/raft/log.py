@@ -45,7 +45,6 @@ class PendingWrite:
     term: Term
     vote: MemberID
     commit: Index
-    tick: int           # when it was handed out
 
 
 def _changes_in(entries: Sequence[Entry]) -> list[tuple[Index, ConfigurationChange]]:

@@ -40,6 +40,7 @@ class Node(Raft):
     __slots__ = ()
 
     campaign = election.maybe_campaign
+    give_up_leadership = election.give_up_leadership
     maybe_successor = election.maybe_successor
     report_gone = election.report_gone
     report_reached = election.report_reached
@@ -78,11 +79,6 @@ class Node(Raft):
 
     def _tick_leader(self) -> None:
         config = self.config
-        stalled = self.log.in_flight[0].tick if self.log.in_flight else self.now
-        if not self.sole and self.now - stalled >= config.election_ticks:
-            election.give_up_leadership(self)
-            return
-        self.quiet = self.muted or self.now - stalled > config.election_ticks // 2
         if self.election_elapsed >= config.election_ticks:
             self.election_elapsed = 0
             self.transferee = NO_MEMBER
@@ -91,14 +87,14 @@ class Node(Raft):
                 if self.role != LEADER:
                     return
         self.heartbeat_elapsed += 1
-        if self.heartbeat_elapsed >= config.heartbeat_ticks and not self.quiet:
+        if self.heartbeat_elapsed >= config.heartbeat_ticks and not self.muted:
             self.heartbeat_elapsed = 0
             if self.progress:
                 reads.start_round(self)
 
     def mute(self, muted: bool) -> None:
         """Stop or resume a leader's heartbeats and APPENDs. The others replace a muted leader."""
-        self.muted = self.quiet = muted
+        self.muted = muted
 
     def withhold(self, withheld: bool) -> None:
         """Start or end a quarantine.
@@ -338,7 +334,7 @@ class Node(Raft):
             self._send_forwarded()
         if self.reads.waiting or self.reads.remote or self.reads.forwarded:
             reads.advance(self)
-        if self.progress and not self.quiet:
+        if self.progress and not self.muted:
             steady = replication.replicate(self)
             if not steady:
                 replication.trim_tail(self)     # the tail is kept only for those that replicate

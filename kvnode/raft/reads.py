@@ -26,7 +26,7 @@ def advance(r: Raft) -> None:
     """Answer the waiting reads, start a round for them, or forward them. Runs for each Ready."""
     reads = r.reads
     if r.role == LEADER:
-        if (reads.waiting or reads.remote) and r.term_committed() and not r.quiet:
+        if (reads.waiting or reads.remote) and r.term_committed() and not r.muted:
             if r.sole:
                 _answer(r, r.log.committed, reads.waiting, reads.remote)
                 reads.waiting = []

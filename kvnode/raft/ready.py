@@ -58,7 +58,7 @@ def maybe_take(r: Raft) -> Ready | None:
         r.ready_number += 1
         ready.needs_persist, ready.number = True, r.ready_number
         log.in_flight.append(
-            PendingWrite(ready.number, log.handed, r.term, r.vote, r.commit_handed, r.now))
+            PendingWrite(ready.number, log.handed, r.term, r.vote, r.commit_handed))
         return ready
     if ready.messages_after_persist:    # everything is already durable
         ready.messages += ready.messages_after_persist

@@ -45,7 +45,7 @@ class Raft:
         "durable_commit", "durable_term", "durable_vote", "election_elapsed", "forwarding",
         "forwarding_bytes", "heartbeat_elapsed", "id", "ignored_pre_vote", "leader",
         "leader_exited", "leader_handed", "log", "messages", "messages_after_persist", "muted",
-        "now", "pending_configuration_index", "progress", "quarantined", "quiet",
+        "now", "pending_configuration_index", "progress", "quarantined",
         "random_election_ticks", "reads", "ready_number", "removed", "role", "role_handed",
         "snapshot_handed", "snapshot_requests", "sole", "term", "term_first_index", "term_handed",
         "transferee", "uncommitted", "uncommitted_bytes", "vote", "vote_handed", "votes",
@@ -93,7 +93,6 @@ class Raft:
         self.uncommitted_bytes = 0
         self.transferee = NO_MEMBER
         self.muted = False                            # see `Node.mute`
-        self.quiet = False                            # send no heartbeats or new entries
 
         # For the next Ready.
         self.forwarding: list[bytes] = []             # proposals for the leader
@@ -149,7 +148,6 @@ class Raft:
         self.pending_configuration_index = Index(0)
         self.uncommitted.clear()
         self.uncommitted_bytes = 0
-        self.quiet = self.muted
         self.reads.role_changed()
 
     def draw_election_ticks(self) -> None:

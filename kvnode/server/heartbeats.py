@@ -9,6 +9,8 @@ Invariants:
      take long.
   2. A process sends its first heartbeat only after one interval. So one that is killed right after
      each start counts as making no progress.
+  3. The applier needs no heartbeat while it works on a long entry (base/activity). A restart would
+     only begin that entry again.
 """
 
 from __future__ import annotations
@@ -18,6 +20,7 @@ import mmap
 import time
 from collections.abc import Callable, Iterable
 
+from kvnode.base.activity import ActivityWatch
 from kvnode.base.limits import HUNG_SECONDS, STALLED_SECONDS
 
 log = logging.getLogger("supervisor")
@@ -34,6 +37,8 @@ class Heartbeats:
         self.slots = {title: slot for slot, title in enumerate(titles)}
         self.interval = interval
         self.times = memoryview(mmap.mmap(-1, mmap.PAGESIZE)).cast("d")
+        self.busy_times = memoryview(mmap.mmap(-1, mmap.PAGESIZE)).cast("d")
+        self.activity = ActivityWatch()
         self.reported: set[str] = set()
 
     def beat(self, title: str, seconds_ago: float = 0.0) -> None:
@@ -54,6 +59,12 @@ class Heartbeats:
 
         later(self.interval, on_timer)
 
+    def watch_applier(self, pid: int) -> None:
+        """Counts the applier's activity as a heartbeat, if its own is late. Call it regularly."""
+        slot, now = self.slots["applier"], time.monotonic()
+        if 0 < (beat_at := self.times[slot]) < now - self.interval:
+            self.busy_times[slot] = self.activity.last_progress(pid, beat_at, now)
+
     def expect(self, title: str) -> None:
         """Starts to judge a process, unless that has started already."""
         if not self.times[self.slots[title]]:
@@ -65,9 +76,10 @@ class Heartbeats:
 
     def silences(self) -> dict[str, float]:
         """Returns the seconds since the last heartbeat of each process that is being judged."""
-        times = {title: self.times[slot] for title, slot in self.slots.items()}
+        times = {title: max(self.times[slot], self.busy_times[slot])
+                 for title, slot in self.slots.items() if self.times[slot]}
         now = time.monotonic()
-        return {title: now - last for title, last in times.items() if last}
+        return {title: now - last for title, last in times.items()}
 
     def report(self) -> None:
         """Logs each process that has stalled, or has continued, since the last call."""

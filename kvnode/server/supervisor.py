@@ -331,6 +331,9 @@ class Supervisor:
         if now >= self.check_at:
             self.check_at = now + heartbeats.interval
             heartbeats.beat("supervisor")
+            for child in self.children:
+                if child.role == "applier" and child.process is not None:
+                    heartbeats.watch_applier(child.process.pid)
             heartbeats.report()
             on_time = max(heartbeats.silences().values()) < 2 * heartbeats.interval
             if on_time and self.announced and self.manager.watchdog_seconds:

@@ -29,6 +29,7 @@ import math
 import os
 import time
 from collections.abc import Callable
+from contextlib import AbstractContextManager
 from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
@@ -40,6 +41,7 @@ from kvnode._core.storage.lmdb_store import LmdbStore
 from kvnode._core.storage.memtable import Memtable
 from kvnode._core.storage.paced_writes import PacedWrites
 from kvnode._core.storage.store_txn import TREE_META, StoreError
+from kvnode.base.activity import ActivityWatch
 from kvnode.base.errors import DiskError
 from kvnode.base.failpoint import hit
 from kvnode.base.limits import FLUSH_PAGES_BYTES, FLUSH_SECONDS, MEMTABLE_BYTES_DEFAULT, MIB
@@ -90,6 +92,9 @@ class Database(Protocol):
         Errors: DiskFullError, which may be retried; others are fatal unless `grow` helps.
         """
 
+    def paced(self) -> AbstractContextManager[None]:
+        """Returns a context in which this thread's writes go to the disk in small parts."""
+
     def reusable_bytes(self) -> int:
         """Returns the size of the free pages inside the file."""
 
@@ -118,7 +123,7 @@ class LmdbDatabase:
         started = time.monotonic_ns()
         self.store.reader_check()       # a reader that was killed would pin its pages for ever
         try:
-            with PacedWrites(self.folder / DATA), self.store.begin_write() as txn:
+            with self.paced(), self.store.begin_write() as txn:
                 table.write_to(txn)
                 hit("flush-written")
                 txn.commit()
@@ -136,6 +141,9 @@ class LmdbDatabase:
         for histogram in (metrics.FLUSH_TIME, metrics.ETCD_FLUSH_TIME):
             histogram.observe(recorded - started)
         return index
+
+    def paced(self) -> AbstractContextManager[None]:
+        return PacedWrites(self.folder / DATA)
 
     def _release_free_pages(self) -> None:
         """Lets the next flush reuse what the last one has freed. LMDB waits one more commit."""
@@ -193,6 +201,7 @@ class Flusher:
         self.policy = policy
         self.thread = thread
         self.clock = clock
+        self.activity = ActivityWatch()
         self.table_bytes = int(store.memory_bytes * TABLE_PART)
         self.running = False
         self.disk_full: DiskFullError | None = None
@@ -207,6 +216,7 @@ class Flusher:
         self._unseen_bytes = 0                  # of the entries since the last look at the space
         self._due_at: float | None = None       # None while the active table is empty
         self._committed_at = self._started_at = self._retry_at = self._space_at = 0.0
+        self._progress_at = 0.0                 # of the running flush
         self._postponed_until = -math.inf
         self._free_at_failure = 0
         self._empty_bytes = store.tables[0].used_bytes
@@ -237,8 +247,8 @@ class Flusher:
         return is_full or self._draining or self._is_postponed()
 
     def hangs(self) -> bool:
-        """Returns whether a flush has been running for longer than a working disk needs."""
-        return self.running and self.clock() > self._started_at + HANG_SECONDS
+        """Returns whether a flush has made no progress for longer than a working disk needs."""
+        return self.running and self.clock() > self._progress_at + HANG_SECONDS
 
     def drain(self) -> None:
         """Makes writes wait until all tables are flushed, because one needs more room."""
@@ -272,6 +282,9 @@ class Flusher:
         done = self._collect()
         if done or self.clock() >= self._space_at or self._unseen_bytes >= SPACE_BYTES:
             self._look_at_space()
+            if self.running:
+                self._progress_at = self.activity.last_progress(
+                    self.thread.id, self._started_at, self.clock())
         while self._requests and self._requests[0][0] <= self._flushes:
             self._requests.pop(0)[1]()
         if not self.running and self._is_due():
@@ -340,7 +353,8 @@ class Flusher:
             self.store.freeze()
             self._log_bytes, self._due_at = 0, None
             hit("frozen")
-        self.running, self._started_at = True, self.clock()
+        self.running = True
+        self._started_at = self._progress_at = self.clock()
         self.thread.submit(partial(self.database.write, self.store.tables[-1]))
 
     def _collect(self) -> bool:

@@ -20,7 +20,7 @@ from kvnode.base.limits import KIB, MIB
 from kvnode.storage.disk_space import DiskSpace
 from kvnode.storage.files import write_at
 
-FILL_SYNC_BYTES = 4 * MIB
+FILL_SYNC_BYTES = MIB
 # One write becomes one folio of the page cache. Syncing 400 bytes takes 165 us in a folio of 1 MiB
 # and 153 us in one of this size.
 FILL_BYTES = 64 * KIB

@@ -1,4 +1,4 @@
-"""Tests that slow links and slow DNS make a cluster slow, and nothing worse.
+"""Tests that slow links, disks and DNS make a cluster slow, and nothing worse.
 
 pytest does not collect this file. test_networks runs each test in its own network namespace. The
 tests count bytes and terms. They print their times, which depend on the machine.
@@ -17,6 +17,7 @@ from pathlib import Path
 import pytest
 
 from kvnode.client.client import Client
+from tests.faults.disk_faults import slow_disk
 from tests.support.authority import Authority
 from tests.support.catch_up import fill, generation, short_log_cluster
 from tests.support.cluster import Cluster, MemberNode, checked, serving
@@ -91,6 +92,25 @@ def test_large_import(net: Net, tmp_path: Path) -> None:
 
 def test_large_import_with_tls(net: Net, tmp_path: Path) -> None:
     import_through_each_role(net, three(net, tmp_path, True), 30 * MB, Speed(100), Speed(50, 80))
+
+
+def import_on_slow_disks(net: Net, path: Path, bytes_per_second: int) -> None:
+    with contextlib.ExitStack() as stack:
+        try:
+            hosts = [(address, [*stack.enter_context(slow_disk(path, bytes_per_second)), *prefix])
+                     for address, prefix in net.hosts[:3]]
+        except OSError as error:
+            pytest.skip(f"can't throttle the disk: {error}")
+        cluster = Cluster(path, 3, "--wal-segment-bytes=64MiB", hosts=hosts)
+        import_through_each_role(net, cluster, 30 * MB, Speed(100))
+
+
+def test_large_import_on_slow_disks(net: Net, tmp_path: Path) -> None:
+    import_on_slow_disks(net, tmp_path, 20 * MB)
+
+
+def test_large_import_on_very_slow_disks(net: Net, tmp_path: Path) -> None:
+    import_on_slow_disks(net, tmp_path, 5 * MB)
 
 
 def test_import_on_a_very_slow_link(net: Net, tmp_path: Path) -> None:

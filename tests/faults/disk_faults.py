@@ -1,4 +1,4 @@
-"""Disk faults on demand: a small tmpfs that fills up, and errors injected by strace.
+"""Disk faults on demand: a small tmpfs that fills up, slow disks, and errors injected by strace.
 
 `why_not` reports what this machine lacks. Only processes of the test's own node are traced.
 """
@@ -10,9 +10,14 @@ import os
 import re
 import shutil
 import subprocess
+import tempfile
 import time
 from collections.abc import Iterator, Sequence
 from pathlib import Path
+
+from tests.support.waiting import wait_until
+
+BLKIO = Path("/sys/fs/cgroup/blkio")
 
 
 def why_not(*tools: str) -> str:
@@ -34,6 +39,26 @@ def small_disk(folder: Path, mib: int = 48) -> Iterator[Path]:
         yield path
     finally:
         subprocess.run(["umount", "-l", str(path)], check=True)
+
+
+@contextlib.contextmanager
+def slow_disk(folder: Path, bytes_per_second: int) -> Iterator[list[str]]:
+    """Yields the prefix for a command whose writes to the disk of `folder` are throttled.
+
+    Errors: OSError if there is no cgroup controller for that disk.
+    """
+    device = folder.stat().st_dev
+    disk = Path(f"/sys/dev/block/{os.major(device)}:{os.minor(device)}")
+    number = (disk / ("../dev" if (disk / "partition").exists() else "dev")).read_text().strip()
+    group = Path(tempfile.mkdtemp(prefix="kvnode-", dir=BLKIO if BLKIO.exists() else BLKIO.parent))
+    try:
+        if BLKIO.exists():      # cgroup v1
+            (group / "blkio.throttle.write_bps_device").write_text(f"{number} {bytes_per_second}")
+        else:
+            (group / "io.max").write_text(f"{number} wbps={bytes_per_second}")
+        yield ["sh", "-c", f'echo $$ > {group}/cgroup.procs && exec "$@"', "sh"]
+    finally:
+        wait_until(lambda: group.rmdir() is None, "the cgroup is empty", retry_on=OSError)
 
 
 def fill(folder: Path, leave_bytes: int) -> Path:

@@ -85,3 +85,20 @@ def test_a_single_node_with_a_stopped_consensus_reports_no_leader(tmp_path: Path
         wait_until(lambda: not metric(node, "etcd_server_has_leader"), "no leader")
         node.signal_processes(signal.SIGCONT, "consensus")
         wait_until(lambda: metric(node, "etcd_server_is_leader"), "a leader")
+
+
+@pytest.mark.slow(seconds=5)
+def test_a_busy_applier_is_live(tmp_path: Path) -> None:
+    busy = tmp_path / "busy"
+    with Node(tmp_path / "data", env=FAST | {"KVNODE_TEST_BUSY_FILE": str(busy)}) as node:
+        busy.touch()
+        node.signal_processes(signal.SIGSTOP, "applier")
+        wait_until(lambda: is_blamed(node, "applier"), "/livez fails")
+        node.signal_processes(signal.SIGCONT, "applier")
+        # Consensus serves as the clock: the applier's last heartbeat becomes too old meanwhile.
+        node.signal_processes(signal.SIGSTOP, "consensus")
+        silence = 'kvnode_process_silence_seconds{process="consensus"}'
+        wait_until(lambda: metric(node, silence) > 2 * HUNG_SECONDS, "time passes", pause=0.1)
+        node.signal_processes(signal.SIGCONT, "consensus")
+        wait_until(lambda: is_live(node), "/livez passes")
+        busy.unlink()

@@ -6,11 +6,13 @@ import os
 import signal
 import subprocess
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 
 from kvnode.client.client import Client
-from kvnode.server.supervisor import RESTARTS_MAX, RESTARTS_SECONDS, Child
+from kvnode.server.process import EXIT_NO_SPACE
+from kvnode.server.supervisor import RESTARTS_MAX, RESTARTS_SECONDS, Child, Supervisor
 from tests.support.cluster import Cluster, serving
 from tests.support.node import Node
 from tests.support.process import descendants
@@ -80,3 +82,15 @@ def test_the_pause_doubles_until_a_gateway_has_run_for_long() -> None:
     for limit in (0, 0.05, 0.1, 0.2, 0.4, 0.8, 1.6, 3.2, 5, 5):
         assert limit / 2 <= child.back_off(1) <= limit
     assert child.back_off(RESTARTS_SECONDS) == 0
+
+
+def test_only_frequent_crashes_stop_the_node() -> None:
+    def stops(status: int, seconds_apart: float) -> bool:
+        child = Child("applier")
+        for _ in range(RESTARTS_MAX):
+            child.deaths = [at - seconds_apart for at in child.deaths]
+            why = Supervisor._reason_to_stop(Mock(), child, status)
+        return bool(why)
+
+    assert stops(1, 0) and not stops(1, RESTARTS_SECONDS)
+    assert not stops(-signal.SIGKILL, 0) and not stops(EXIT_NO_SPACE, 0)

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable
+from contextlib import nullcontext
 from typing import TYPE_CHECKING, Any
 
 from kvnode._core.storage.layered_store import LayeredStore
@@ -56,6 +57,8 @@ class Space:
 class Database:
     """A generation's files. Each commit to `store` is durable, and `flushed` follows it."""
 
+    paced = nullcontext
+
     def __init__(self, member: Member, store: MemStore) -> None:
         self.member = member
         self.store = store
@@ -103,6 +106,8 @@ class Database:
 
 class FlushThread:
     """Replaces `storage/worker.Worker`. It runs its jobs in order, each after a delay."""
+
+    id = 0      # no real thread has it
 
     def __init__(self, process: ApplierProcess) -> None:
         self.process = process

@@ -19,6 +19,7 @@ from kvnode._core.shared.counters import SharedCounters
 from kvnode._core.state.machine import Machine
 from kvnode._core.storage.layered_store import LayeredStore
 from kvnode.base import failpoint
+from kvnode.base.activity import Activity, ActivityWatch
 from kvnode.base.config import Config
 from kvnode.base.errors import CallerError, DiskError
 from kvnode.base.ids import MemberID
@@ -51,8 +52,6 @@ SEGMENT_BYTES = 16 << 10
 CHUNK_BYTES = 8 << 10
 BACKLOG_BYTES = 6000
 LOG_KEPT_BYTES = 6000
-TICK_MS = 100
-ELECTION_TICKS = 10
 LOG = -1    # the log's descriptor
 
 
@@ -140,6 +139,7 @@ class Outside:
         self.disk = member.disk
         self.random = MemberRandom(f"{member.sim.world.seed}/{member.id}/{member.starts}")
         self.random.member = member
+        self.activity = ActivityWatch(lambda _: Activity())     # a simulated turn takes no time
 
     def wall_us(self) -> int:
         """A change of leader sets this clock back by a little or by much, or forward."""
@@ -195,6 +195,7 @@ class Member:
         self.applier: ApplierProcess | None = None   # can outlive consensus
         self.net: Net | None = None
         self.slow_disk = self.slow_applier = self.frozen = self.writing = False
+        self.sync_us = 0        # is added to each write of the log
         self.disk_full = self.log_disk_full = False
         self.frozen_inbox: list[Callable[[], None]] = []
         self.crash_at: tuple[str, bool, bool] | None = None
@@ -311,8 +312,8 @@ class Member:
         joined = self.id not in self.founders
         known = self.founders or tuple(self.sim.members)
         config = Config(
-            name=f"m{self.id}", heartbeat_interval=TICK_MS,
-            election_timeout=TICK_MS * ELECTION_TICKS, pre_vote=self.sim.pre_vote,
+            name=f"m{self.id}", heartbeat_interval=self.sim.heartbeat_ms,
+            election_timeout=self.sim.election_ms, pre_vote=self.sim.pre_vote,
             wal_segment_bytes=SEGMENT_BYTES,
             compaction_batch_limit=5, flush_interval=self.sim.policy.seconds, scrub_period=1.0,
             initial_election_tick_advance=self.sim.world.chance(0.5),
@@ -488,8 +489,10 @@ class Member:
         if self.writing or not writer.queue:
             return
         self.writing = True
-        world = self.sim.world
-        delay = world.between(100, 600)
+        world, began_us = self.sim.world, self.own_clock()
+        writer.stalled_us = (       # type: ignore[method-assign]
+            lambda: self.own_clock() - began_us if self.writing else 0)
+        delay = self.sync_us + world.between(100, 600)
         if self.slow_disk or world.chance(0.005):
             delay += world.between(0, 400 * MS if self.slow_disk else 30 * MS)
 

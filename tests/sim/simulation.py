@@ -71,10 +71,12 @@ class Simulation:
 
     def __init__(
         self, seed: int, trace: bool = False, founders: int = 0, faulty_us: int = FAULTY_US,
-        only: Collection[str] = (), **options: object,
+        only: Collection[str] = (), heartbeat_ms: int = 100, election_ms: int = 1000,
+        **options: object,
     ) -> None:
         """`only` names kinds of faults. They are then frequent, and no others occur."""
         self.faulty_us = faulty_us
+        self.heartbeat_ms, self.election_ms = heartbeat_ms, election_ms
         self.world = World(seed)
         if trace:
             self.world.trace = []

@@ -112,7 +112,7 @@ class MemWriter:
     def completed(self) -> int:
         return self.done
 
-    def in_flight_age_us(self) -> int:
+    def stalled_us(self) -> int:
         return 0
 
     def close(self) -> None:

@@ -6,6 +6,7 @@ long. The node's processes are forked from this one, so they inherit the patches
 | variable | what it changes |
 |---|---|
 | KVNODE_TEST_APPLY_BUG=OLD:NEW | the first entry with OLD in it is applied with NEW instead |
+| KVNODE_TEST_BUSY_FILE=PATH | the applier computes within one turn while this file exists |
 | KVNODE_TEST_CONNECTION_BUG=TEXT | HTTP/1.1 input or a login name with TEXT in it raises |
 | KVNODE_TEST_EXPORT_BYTES_PER_SECOND | the rate below which a snapshot's client gets a spool |
 | KVNODE_TEST_EXPORT_STALL_SECONDS | when a snapshot's client counts as stalled |
@@ -43,8 +44,8 @@ def apply_bug(text: str) -> None:
     keep = Pending.take
     left = [1]
 
-    def take(pending: Pending, bytes_max: int) -> tuple[list[Entry], int]:
-        batch, size = keep(pending, bytes_max)
+    def take(pending: Pending, *limits: int) -> tuple[list[Entry], int]:
+        batch, size = keep(pending, *limits)
         for at, (index, term, entry) in enumerate(batch):
             if left and old in bytes(entry):
                 left.clear()
@@ -52,6 +53,19 @@ def apply_bug(text: str) -> None:
         return batch, size
 
     Pending.take = take     # type: ignore[method-assign]
+
+
+def busy_file(path: str) -> None:
+    from kvnode.server.applier.applier import Applier
+
+    keep = Applier.turn
+
+    def turn(self: Applier) -> None:
+        while os.path.exists(path):
+            pass
+        keep(self)
+
+    Applier.turn = turn     # type: ignore[method-assign]
 
 
 def connection_bug(text: str) -> None:
@@ -155,7 +169,7 @@ CHANGES: dict[str, Callable[[str], None]] = {
     for change in (
         apply_bug, connection_bug, early_cut, export_bytes_per_second, export_stall_seconds, format,
         heartbeat_speed, lease_checkpoint_seconds, log_kept_bytes, map_bytes, no_window,
-        read_index, share_tables,
+        read_index, share_tables, busy_file,
     )
 }
 

@@ -77,7 +77,7 @@ class Kv:
 class WatchStream:
     """One Watch call. A thread reads the responses, so the client never falls behind."""
 
-    def __init__(self, channel: grpc.Channel) -> None:
+    def __init__(self, channel: grpc.Channel, *metadata: tuple[str, str]) -> None:
         self._requests: queue.SimpleQueue[rpc_pb2.WatchRequest | None] = queue.SimpleQueue()
         self._responses: queue.SimpleQueue[Any] = queue.SimpleQueue()
         method = channel.stream_stream(
@@ -85,7 +85,7 @@ class WatchStream:
             request_serializer=lambda m: m.SerializeToString(),
             response_deserializer=rpc_pb2.WatchResponse.FromString,
         )
-        self._call = method(iter(self._requests.get, None), wait_for_ready=True)
+        self._call = method(iter(self._requests.get, None), metadata=metadata, wait_for_ready=True)
         self._reader = threading.Thread(target=self._read, daemon=True)
         self._reader.start()
 

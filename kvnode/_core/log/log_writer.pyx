@@ -12,6 +12,7 @@ Invariants
  4. The `tail` of a group's last buffer (the durable mark) is written after the sync and before the
     ticket finishes. It is not synced, and it is skipped if a queued write would overwrite it.
  5. An idle thread sleeps on a condition variable, without a timeout or spinning.
+ 6. A sync covers at most PART_BYTES. So a slow disk shows progress during a large write.
 
 This is a C thread because a Python thread must take the GIL between two groups, which takes up to
 5 ms while the loop decodes a large batch. For a single record both are equally fast: 6-33 against
@@ -55,6 +56,8 @@ cdef extern from "threads.h" nogil:
 
 cdef enum:
     IOV = 256           # buffers joined in one pwritev
+    PART_BYTES = 8 << 20
+    NS_PER_BYTE = 500   # the slowest disk that never counts as stalled writes 2 MB/s
 
 cdef struct op_t:
     uint64_t ticket
@@ -66,7 +69,7 @@ cdef struct op_t:
     const char *src
     const char *dst
 
-# Shared by both threads. `lock` guards `stop`, `inbox`, `done` and the failure.
+# Shared by both threads. `lock` guards `stop`, `inbox`, `done`, `due_ns` and the failure.
 cdef struct state_t:
     pthread_mutex_t lock
     pthread_cond_t wake
@@ -75,6 +78,7 @@ cdef struct state_t:
     kv_buf inbox            # an array of op_t that waits for the thread
     kv_buf group            # the array of op_t that the thread is working on
     uint64_t done           # the highest finished ticket
+    uint64_t due_ns         # when the current part should be synced, or when the last one was
     int failed              # errno, or 0
     const char *failed_in
 
@@ -94,44 +98,61 @@ cdef void wake_caller(state_t *s) noexcept nogil:
     write(s.event_fd, &one, 8)
 
 
-cdef int write_and_sync(state_t *s, op_t *ops, size_t n) noexcept nogil:
-    """Write buffers to one file, joining adjacent ones, and sync it. Return 0 or -1."""
+cdef void set_due(state_t *s, uint64_t due_ns) noexcept nogil:
+    pthread_mutex_lock(&s.lock)
+    s.due_ns = due_ns
+    pthread_mutex_unlock(&s.lock)
+
+
+cdef int write_some(state_t *s, op_t *ops, size_t n, size_t skip, size_t size) noexcept nogil:
+    """Write up to `size` bytes of the buffers, after the first `skip`, joining adjacent ones.
+
+    Return the number of bytes written, or -1.
+    """
     cdef iovec iov[IOV]
-    cdef size_t i = 0, k, j
-    cdef int64_t offset
-    cdef ssize_t got
-    cdef uint64_t started = meter_now_ns()
-    while i < n:
-        k = 0
-        offset = ops[i].offset
-        while i + k < n and k < IOV:
-            if k and ops[i + k].offset != ops[i + k - 1].offset + <int64_t>ops[i + k - 1].n:
-                break
-            iov[k].iov_base = <void *>ops[i + k].p
-            iov[k].iov_len = ops[i + k].n
-            k += 1
-        j = 0
-        while j < k:
-            got = pwritev(ops[i].fd, &iov[j], <int>(k - j), offset)
+    cdef size_t i = 0
+    cdef int k = 0
+    while skip >= ops[i].n:
+        skip -= ops[i].n
+        i += 1
+    cdef int64_t offset = ops[i].offset + skip, end = ops[i].offset
+    while size and i < n and k < IOV and ops[i].offset == end:
+        iov[k] = iovec(<void *>(ops[i].p + skip), min(size, ops[i].n - skip))
+        size -= iov[k].iov_len
+        end += ops[i].n
+        skip = 0
+        i += 1
+        k += 1
+    cdef ssize_t got = pwritev(ops[0].fd, iov, k, offset)
+    if got < 0:
+        return 0 if errno == EINTR else fail(s, "pwritev")
+    WAL_BYTES.add(<uint64_t>got)
+    return <int>got
+
+
+cdef int write_and_sync(state_t *s, op_t *ops, size_t n) noexcept nogil:
+    """Write buffers to one file, and sync it after each part. Return 0 or -1."""
+    cdef size_t i, part_end, at = 0, total = 0
+    cdef uint64_t written, now = meter_now_ns()
+    cdef int got
+    for i in range(n):
+        total += ops[i].n
+    while at < total:
+        part_end = min(total, at + PART_BYTES)
+        set_due(s, now + (part_end - at) * NS_PER_BYTE)
+        # Resume after a short write. If the disk is full, the next call fails with ENOSPC.
+        while at < part_end:
+            got = write_some(s, ops, n, at, part_end - at)
             if got < 0:
-                if errno == EINTR:
-                    continue
-                return fail(s, "pwritev")
-            offset += got
-            WAL_BYTES.add(<uint64_t>got)
-            # Resume after a short write. If the disk is full, the next call fails with ENOSPC.
-            while j < k and <size_t>got >= iov[j].iov_len:
-                got -= <ssize_t>iov[j].iov_len
-                j += 1
-            if j < k and got > 0:
-                iov[j].iov_base = <void *>(<uint8_t *>iov[j].iov_base + got)
-                iov[j].iov_len -= <size_t>got
-        i += k
-    cdef uint64_t written = meter_now_ns()
-    WAL_WRITE_TIME.observe(written - started)
-    if fdatasync(ops[0].fd) != 0:
-        return fail(s, "fdatasync")
-    WAL_FSYNC_TIME.observe(meter_now_ns() - written)
+                return -1
+            at += got
+        written = meter_now_ns()
+        WAL_WRITE_TIME.observe(written - now)
+        if fdatasync(ops[0].fd) != 0:
+            return fail(s, "fdatasync")
+        now = meter_now_ns()
+        WAL_FSYNC_TIME.observe(now - written)
+    set_due(s, now)
     return 0
 
 
@@ -299,12 +320,17 @@ cdef class LogWriter:
         pthread_mutex_unlock(&self.s.lock)
         return (code, f"{self.s.failed_in.decode()}: {os.strerror(code)}") if code else None
 
-    def in_flight_age_us(self):
-        """Return the age of the oldest unfinished ticket in microseconds, or 0 if there is none."""
-        done = self._done()
+    def stalled_us(self):
+        """Return the microseconds by which the current write is overdue, or 0.
+
+        Each part has the time that the slowest disk would need for its bytes.
+        """
+        pthread_mutex_lock(&self.s.lock)
+        cdef uint64_t done = self.s.done, due_ns = self.s.due_ns
+        pthread_mutex_unlock(&self.s.lock)
         for ticket, _, since in self.held:
             if ticket > done:
-                return (meter_now_ns() - since) // 1000
+                return max(0, meter_now_ns() - max(since, due_ns)) // 1000
         return 0
 
     def close(self):

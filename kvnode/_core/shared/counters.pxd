@@ -5,7 +5,8 @@ from libc.stdint cimport uint64_t
 cdef enum:
     COUNTER_COMMIT = 0  # bit 63: sole voter, bits 0..62: commit index
     COUNTER_APPLIED = 1  # applied index of the applier
-    COUNTER_APPLIER_LIVENESS = 2  # monotonic microseconds of the applier's last turn
+    # monotonic microseconds of the applier's last turn, or 0 while it waits for a hung flush
+    COUNTER_APPLIER_LIVENESS = 2
     COUNTER_TERM = 3
     COUNTER_GENERATION = 4
     COUNTER_DAMAGE = 5  # findings of the scrubber since the applier's start

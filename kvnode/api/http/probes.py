@@ -31,8 +31,6 @@ from kvnode.base.codes import STATUS, Code
 from kvnode.base.limits import HUNG_SECONDS
 from kvnode.proto import rpc_pb2 as rpcpb
 
-REQUEST_SECONDS = 5.0
-
 
 def probe_pages(site: Site) -> dict[str, Page]:
     pages: dict[str, Page] = {"/health": partial(health, site)}
@@ -63,7 +61,7 @@ async def try_read(site: Site, serializable: bool) -> str:
     request = rpcpb.RangeRequest(key=b"\0", keys_only=True, serializable=serializable)
     outcome: asyncio.Future[int] = asyncio.Future()
     site.read(request.SerializeToString(), lambda code, _: outcome.set_result(code))
-    await asyncio.wait([outcome], timeout=REQUEST_SECONDS + 2 * site.config.election_timeout / 1000)
+    await asyncio.wait([outcome], timeout=site.config.request_seconds)
     return STATUS[Code(outcome.result()) if outcome.done() else Code.TIMEOUT][1]
 
 

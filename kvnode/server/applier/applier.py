@@ -205,8 +205,8 @@ class Applier:
 
     def turn(self) -> None:
         """Ends a turn: applies one batch unless writes owe other work, and starts a due flush."""
-        if not (self.stalled_us and self.opened.flusher.hangs()):
-            self.counters.set(APPLIER_LIVENESS, self.loop.clock_us())
+        is_hung = self.stalled_us and self.opened.flusher.hangs()
+        self.counters.set(APPLIER_LIVENESS, 0 if is_hung else self.loop.clock_us())
         if self.pending.due:
             if self.waits_for_flush() or self.defrag.goes_first():
                 self.loop.turn_within(0.002)
@@ -228,7 +228,7 @@ class Applier:
 
     def apply(self) -> None:
         """Applies one batch of committed entries and sends the results."""
-        batch, size = self.pending.take(self.batch_bytes_max)
+        batch, size = self.pending.take(self.batch_bytes_max, self.state.entries_max)
         hit("apply")
         started_us = self.loop.clock_us()
         try:

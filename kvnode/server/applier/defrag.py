@@ -191,7 +191,7 @@ class Defragmenter:
         if entries[0][0] != self.new.machine.applied_index + 1:
             return
         target = self.state.machine.applied_index
-        if batch := [entry for entry in entries if entry[0] <= target]:
+        if batch := [entry for entry in entries[: self.new.entries_max] if entry[0] <= target]:
             if self._write(partial(self.new.apply, batch, respond=False)):
                 self.debt.pay(sum(len(data) for _, _, data in batch))
                 self.finishing |= batch[-1][0] >= self.fetching_to

@@ -9,7 +9,7 @@ Callers: server/applier/applier and its helpers.
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from typing import TypeVar
 
 from kvnode._core.shared import metrics
@@ -51,6 +51,9 @@ class OpenState:
         self.opened = opened
         self.load_machine = load_machine
         self.freeing_debt = Debt(FREEING_ALLOWANCE_BYTES)
+        self.entries_max: int | None = None
+        """How many entries the next batch may have, after a larger one did not fit."""
+        self._divided_until = 0     # the last index of that batch
         self.load()
 
     def load(self) -> None:
@@ -76,7 +79,9 @@ class OpenState:
                 migrations[index] = migrations_between(old, new)
         data = batch[0][2] if len(batch) == 1 else b"".join([entry for _, _, entry in batch])
         results = self.write(
-            lambda machine: machine.apply(data, respond, members, migrations), len(data))
+            lambda machine: machine.apply(data, respond, members, migrations), len(data), batch)
+        if self.entries_max and self.machine.applied_index >= self._divided_until:
+            self.entries_max = None
         self.members = members or self.members
         self.freeing_debt.charge(self.machine.written_bytes)
         if respond:
@@ -95,12 +100,16 @@ class OpenState:
             self.freeing_debt.clear()
         return more
 
-    def write(self, transaction: Callable[[Machine], Result], log_bytes: int = 0) -> Result:
-        """Runs one transaction, which applies `log_bytes` of entries.
+    def write(
+        self, transaction: Callable[[Machine], Result], log_bytes: int = 0,
+        batch: Sequence[Entry] = (),
+    ) -> Result:
+        """Runs one transaction, which applies the `log_bytes` of `batch`.
 
         How much an entry writes is known only while it runs: one delete may cover millions of
         keys. If it outgrows the memtable, the tables are flushed first. If it outgrows an empty
-        one too, it runs directly on the database.
+        one too, it runs directly on the database. That takes memory for each key, so with little
+        memory, a batch of several entries is divided instead.
         Errors: MustWaitError; DiskFullError, which may be retried too; other DiskErrors are fatal.
         """
         store, flusher = self.opened.store, self.opened.flusher
@@ -114,6 +123,11 @@ class OpenState:
                 self.load()
                 flusher.drain()
                 raise MustWaitError from None
+            if len(batch) > 1 and flusher.policy.has_little_memory:
+                self.entries_max, self._divided_until = len(batch) // 2, batch[-1][0]
+                store.freeze()      # the aborted transaction has used up the table
+                self.load()
+                raise MustWaitError from None
             result = self._bypass(transaction)
         if store.commits != commits:
             flusher.committed(log_bytes)
@@ -126,7 +140,8 @@ class OpenState:
                         "per key. If the node is killed now, raise its memory limit")
         try:
             hit("bypassing")
-            result = store.bypass(lambda: self._write_to_database(transaction))
+            with flusher.database.paced():
+                result = store.bypass(lambda: self._write_to_database(transaction))
         except DiskFullError as error:
             self.load()
             flusher.postpone(error)

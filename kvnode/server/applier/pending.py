@@ -12,6 +12,8 @@ Invariants, all asserted:
 
 from __future__ import annotations
 
+from itertools import islice
+
 from kvnode.net.frames import Feed, split_entries
 
 Entry = tuple[int, int, memoryview]
@@ -48,10 +50,10 @@ class Pending:
         """Whether a committed entry is waiting."""
         return bool(self.entries) and self.entries[0][0] <= self.commit_index
 
-    def take(self, bytes_max: int) -> tuple[list[Entry], int]:
+    def take(self, bytes_max: int, count_max: int | None = None) -> tuple[list[Entry], int]:
         """Removes and returns committed entries and their size. The first may exceed the limit."""
         count = size = 0
-        for index, term, data in self.entries:
+        for index, term, data in islice(self.entries, count_max):
             if index > self.commit_index or (count and size + len(data) > bytes_max):
                 break
             assert index < self.commit_index or term == self.commit_term, "H3: wrong commit term"

@@ -42,6 +42,7 @@ class ApplierLink:
         self._server = server
         self._loop = loop
         self.peer: Peer | None = None       # None while no applier is connected
+        self.pid = 0                        # of the connected applier
         self.quarantined = False            # this member's state can't be trusted
         self.floor = 0                      # the applied index when the quarantine started
         self.installing = False             # a snapshot is being logged; INSTALL must be sent first

@@ -19,10 +19,11 @@ import logging
 import os
 import signal
 import sys
+from math import ceil
 from typing import cast
 
 from kvnode._core.shared import metrics
-from kvnode._core.shared.counters import COMMIT, CONSENSUS_LIVENESS, TERM, SharedCounters
+from kvnode._core.shared.counters import COMMIT, TERM, SharedCounters
 from kvnode.base.codes import Code
 from kvnode.base.errors import CallerError, DecodeError, DiskError
 from kvnode.base.ids import Index
@@ -69,6 +70,7 @@ from kvnode.storage.log.log import Log
 log = logging.getLogger("consensus")
 
 FETCH_BYTES = MIB // 8
+TICK_MS_MAX = 100       # the helpers' constants of time rely on this, whatever the flags say
 SPARES_SECONDS = 1.0
 ABSENT_SECONDS = 5.0
 
@@ -99,7 +101,8 @@ class Consensus:
             start, loop, node, wal, members, applier, counters, outside.snapshots()
         )
         self.disk = DiskMonitor(wal, outside.space(), counters, node, members, self.snapshots)
-        self.liveness = LivenessWatch(config, loop, node, members)
+        self.liveness = LivenessWatch(
+            config, loop, node, members, counters, applier, wal.writer, outside.activity)
         self.retention = LogRetention(node, wal, members, self.snapshots, self.disk)
         self.leases = LeaseKeeper(
             start, loop, node, counters, server, members, self.proposals, outside.read_database
@@ -117,10 +120,11 @@ class Consensus:
         )
         loop.add_source(server, self.receive)
         loop.add(wal.fileno(), self.entries.on_log)
-        loop.every(config.heartbeat_interval / 1000, self.on_tick)
+        self.ticks = 0
+        self.ticks_per_heartbeat = ceil(config.heartbeat_interval / TICK_MS_MAX)
+        loop.every(config.heartbeat_interval / self.ticks_per_heartbeat / 1000, self.on_tick)
         loop.every(SPARES_SECONDS, self.disk.retry_spares)
         loop.at_end(self.end_turn)
-        self.counters.set(CONSENSUS_LIVENESS, loop.clock_us())
 
     # --- this node's other processes ------------------------------------------------------------
 
@@ -168,7 +172,7 @@ class Consensus:
             self.send_leader(peer)
             self.membership.send_table(peer)
             return
-        self.applier.peer = peer
+        self.applier.peer, self.applier.pid = peer, hello.pid
         self.leases.on_link()
         self.integrity.on_applier(hello)
         self.applier.resume_after(self.snapshots.resume_applier(hello.applied_index))
@@ -229,13 +233,12 @@ class Consensus:
     # --- time -----------------------------------------------------------------------------------
 
     def on_tick(self) -> None:
-        """Run the periodic work. Called once per heartbeat interval."""
+        """Run the periodic work. Raft's clock advances once per heartbeat interval."""
+        self.ticks += 1
         self.starts.on_tick()
-        if not self.starts.waiting:
+        self.liveness.on_tick()     # before Raft's tick, which may forget who could take over
+        if not self.starts.waiting and self.ticks % self.ticks_per_heartbeat == 0:
             self.node.tick()
-        self.liveness.on_tick(self.counters, self.applier)
-        if not self.node.muted:
-            self.counters.set(CONSENSUS_LIVENESS, self.loop.clock_us())
         self.snapshots.on_tick()
         self.membership.on_tick()
         self.integrity.on_tick()
@@ -398,7 +401,7 @@ def main(start: Start) -> None:
         consensus = create_consensus(start, loop, server, hello, Outside(start))
         stop = consensus.stop   # type: ignore[assignment]
         start.heartbeats.keep_beating(
-            "consensus", loop.after, lambda: consensus.wal.writer.in_flight_age_us() / 1e6)
+            "consensus", loop.after, lambda: consensus.wal.writer.stalled_us() / 1e6)
         start.ready()
         for message in messages:
             consensus.on_message(message)

@@ -28,7 +28,7 @@ log = logging.getLogger("consensus")
 
 SLOW_US = 1_000_000
 UNCHECKED_BYTES = 16384
-FULL_TICKS = 10             # how long a member's DISK_FULL holds
+FULL_SECONDS = 1.0          # how long a member's DISK_FULL holds
 SEEN_SECONDS = 3 * PING_SECONDS
 DELETES_PART = 4            # of a segment, which is kept for deletes and compaction
 ELECTIONS_PART = 64         # of a segment, which is kept for votes and Raft's own entries
@@ -49,7 +49,7 @@ class DiskMonitor:
         self.members = members
         self.snapshots = snapshots
         self.shortage = Shortage.NONE       # of this member, on either disk
-        self.full_peers: dict[int, int] = {}    # for how many more ticks each counts as full
+        self.full_peers: dict[int, float] = {}  # until when each counts as full
         self.needed_bytes = wal.segment_bytes // ELECTIONS_PART     # for the latest entries
         self.slow = self.has_ample_space = False
         members.handlers[PeerFrame.DISK_FULL] = decoding(DiskFull.decode, self.on_peer_full)
@@ -65,12 +65,13 @@ class DiskMonitor:
             full = DiskFull(self.snapshots.folder.room_bytes() if is_stuck else 0).encode()
             for member in self.members.last_seen.keys() - {self.node.id}:
                 self.members.send(member, PeerFrame.DISK_FULL, full, urgent=True)
-        self.full_peers = {m: left - 1 for m, left in self.full_peers.items() if left}
+        now = self.members.loop.now
+        self.full_peers = {m: until for m, until in self.full_peers.items() if now < until}
         self.check_quorum()
 
     def check_speed(self) -> None:
         """Log when writes stall or resume."""
-        slow = self.wal.writer.in_flight_age_us() > SLOW_US
+        slow = self.wal.writer.stalled_us() > SLOW_US
         if slow and not self.slow:
             log.error(
                 f"the disk under {self.space.path} has not finished a write for "
@@ -99,7 +100,7 @@ class DiskMonitor:
 
     def on_peer_full(self, member: int, full: DiskFull) -> None:
         if member in self.members.last_seen:
-            self.full_peers[member] = FULL_TICKS
+            self.full_peers[member] = self.members.loop.now + FULL_SECONDS
             self.check_quorum()
         progress = self.node.progress.get(MemberID(member))
         lags = progress is not None and progress.match < self.node.log.committed

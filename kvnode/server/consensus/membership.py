@@ -60,7 +60,7 @@ from kvnode.state.members import MemberTable
 
 log = logging.getLogger("consensus")
 
-REQUEST_SECONDS = 10.0      # older requests are dropped, because their gateway has timed out
+DROP_SECONDS = 3.0          # a request is dropped this long after its gateway has timed out
 PUBLISH_SECONDS = 2.0       # between attempts to publish this member's attributes
 PROMOTE_SECONDS = 0.2
 FIRST = 1                   # index of the founders' first entry
@@ -328,7 +328,7 @@ class Membership:
     def process(self, request: MemberRequest) -> bool:
         """Drop, forward, propose or refuse a request. Return False if it has to wait."""
         node = self.node
-        if self.loop.now - request.since > REQUEST_SECONDS:
+        if self.loop.now - request.since > self.start.config.request_seconds + DROP_SECONDS:
             return True
         if request.op == MemberOp.MOVE_LEADER:
             self.move_leader(request)

@@ -12,6 +12,7 @@ from collections.abc import Callable
 from pathlib import Path
 
 from kvnode._core.storage.layered_store import LayeredStore
+from kvnode.base.activity import ActivityWatch
 from kvnode.base.clock import random_u64, wall_us
 from kvnode.base.errors import CorruptionError
 from kvnode.base.ids import Index, MemberID, Term
@@ -79,6 +80,7 @@ class Outside:
         self.disk: Disk = RealDisk()          # of the log
         self.random = random.Random(random_u64())
         self.wall_us = wall_us
+        self.activity = ActivityWatch()       # of the applier
 
     def space(self) -> DiskSpace:
         """Return the monitor of free space on the log's disk."""

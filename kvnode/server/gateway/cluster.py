@@ -10,8 +10,6 @@ from kvnode.net.frames import Members
 from kvnode.net.members import decode_table
 from kvnode.server.process import Start
 
-TIMEOUT_SECONDS = 5.0   # etcd's request timeout is this plus two election timeouts
-
 
 class Cluster:
     """`timeout` is the number of seconds after which a request fails with an unknown outcome."""
@@ -26,8 +24,8 @@ class Cluster:
         self.is_learner = False
         self.is_joining = True
         """This member is waiting to become a voter, or does not know its role yet."""
-        self.stall_us = start.config.election_timeout * 1000
-        self.timeout = TIMEOUT_SECONDS + 2 * start.config.election_timeout / 1000
+        self.stall_us = start.config.stall_seconds * 1e6
+        self.timeout = start.config.request_seconds
 
     def leader(self) -> int:
         """Return the leader's id, or 0 if there is none. Also return 0 if this member's consensus

@@ -56,7 +56,7 @@ class Services:
         self.http2 = http2
         self.turns = turns
         self.cluster = cluster
-        self.leaderless_seconds_max = 3 * config.election_timeout / 1000
+        self.leaderless_seconds_max = 3 * config.stall_seconds
         self.leaderless_since: float | None = None
         self.open_local = http2.open_local
         self.request_turn = turns.soon

@@ -337,6 +337,9 @@ class Script(Cluster):
     def do_mute(self, member: str) -> None:
         self.of(member).node.mute(True)
 
+    def do_resign(self, member: str) -> None:
+        self.of(member).node.give_up_leadership()
+
     def do_reached(self, member: str, *others: str) -> None:
         done = self.of(member).node.report_reached([MemberID(int(other)) for other in others])
         self.lines.append("done" if done else "too early")

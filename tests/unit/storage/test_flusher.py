@@ -14,6 +14,7 @@ import pytest
 from kvnode._core.state.machine import Machine
 from kvnode._core.storage.store_txn import TREE_KEYS
 from kvnode.base import failpoint
+from kvnode.base.activity import Activity
 from kvnode.base.errors import DiskError
 from kvnode.base.limits import MIB
 from kvnode.server.applier.open_state import MustWaitError, OpenState
@@ -21,7 +22,7 @@ from kvnode.server.applier.pending import Entry
 from kvnode.storage import flushed, store
 from kvnode.storage.files import DiskFullError
 from kvnode.storage.flushed import applied_position, read_flushed
-from kvnode.storage.flusher import RETRY_SECONDS, Policy
+from kvnode.storage.flusher import HANG_SECONDS, RETRY_SECONDS, Policy
 from kvnode.storage.store import Opened, open_for_write
 from tests.oracle.requests import Group, Put
 from tests.support.opened import applied, apply, content
@@ -101,6 +102,34 @@ def test_writes_wait_only_when_both_tables_are_full(opened: Opened, disk_respond
     disk_responds.set()
     assert finish(opened) and flusher.index == frozen_at and not flusher.must_wait()
     assert finish(opened) and flusher.index == index == read_flushed(opened.folder).index
+
+
+def test_a_slow_flush_does_not_hang(opened: Opened, disk_responds: Event) -> None:
+    flusher, steps, hangs = opened.flusher, iter([1, 2, 3, 4, 4, 4]), []
+    flusher.activity.read = lambda _: Activity(next(steps))
+    apply(opened, 1)
+    flusher.request(lambda: None)
+    flusher.poll()
+    for _ in range(6):
+        flusher.clock.now += 0.6 * HANG_SECONDS
+        flusher.poll()
+        hangs.append(flusher.hangs())
+    assert hangs == [False] * 5 + [True]
+
+
+def test_with_little_memory_entries_never_bypass_the_tables_together(opened: Opened) -> None:
+    opened.flusher.policy = Policy(30.0, MIB, pages_bytes=MIB)
+    state = OpenState(opened, lambda store: Machine(store, 1, 1))
+    opened.flusher.flush_now()
+    group = Group([Put(b"k", bytes(60_000))] * 5)
+    entries = [(n, 1, memoryview(encode_entry(n, 1, [group]))) for n in range(1, 5)]
+    with pytest.raises(MustWaitError):
+        state.apply(entries, respond=False)
+    state.apply(entries[: state.entries_max], respond=False)
+    assert (in_database(opened), applied(opened)) == (0, 2)
+    opened.flusher.flush_now()
+    state.apply(entries[2:], respond=False)
+    assert state.entries_max is None
 
 
 def test_a_request_waits_for_all_earlier_commits(opened: Opened, disk_responds: Event) -> None:

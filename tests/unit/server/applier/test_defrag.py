@@ -106,6 +106,7 @@ def test_a_full_disk_ends_the_build_but_not_the_applier(step: str) -> None:
     defrag = Defragmenter(
         state, Mock(now=0.0), Mock(), Mock(), Mock(), bool, [done], builder=builder, new=new)
     if step == "large entry":
+        defrag.new.entries_max = None
         defrag.on_fetched(encode_entries([(6, 1, 0, b"")]))
     else:
         defrag.catch_up()

@@ -226,6 +226,7 @@ def members(
     The parameter is the heartbeat interval in milliseconds. No other timer wakes an idle member.
     """
     monkeypatch.setattr(consensus, "SPARES_SECONDS", 1e3)
+    monkeypatch.setattr(consensus, "TICK_MS_MAX", request.param)
     interval = sys.getswitchinterval()
     sys.setswitchinterval(1e-4)     # switch threads often to expose races
     made = Members(tmp_path, request.param)

@@ -9,6 +9,7 @@ import signal
 import stat
 import subprocess
 import sys
+import time
 from pathlib import Path
 
 import pytest
@@ -20,6 +21,7 @@ from kvnode.storage.log.disk import LogFailedError
 from kvnode.storage.log.log import Log
 from kvnode.storage.log.state import LogState
 from kvnode.storage.real_disk import RealDisk
+from tests.support.waiting import wait_until
 
 STATE = LogState(1, 2)
 
@@ -45,7 +47,7 @@ def test_writer_writes_in_order_and_marks_only_the_last(file: int, tmp_path: Pat
         ticket = writer.submit(file, i * 10, b"%010dMARK" % i, 4)
         assert ticket == i + 1
     wait(writer, 600)
-    assert writer.in_flight_age_us() == 0
+    assert writer.stalled_us() == 0
     want = b"".join(b"%010d" % i for i in range(600)) + b"MARK"
     assert (tmp_path / "f").read_bytes() == want
     assert not select.select([writer.fileno()], [], [], 0)[0], "readable without a new completion"
@@ -53,6 +55,24 @@ def test_writer_writes_in_order_and_marks_only_the_last(file: int, tmp_path: Pat
     assert writer.completed() == 600
     with pytest.raises(DiskError):
         writer.submit(file, 0, b"x")
+
+
+def test_writer_divides_large_writes_and_leaves_gaps(file: int, tmp_path: Path) -> None:
+    writer, data = LogWriter(), bytes(range(251)) * 36_000
+    for offset in (0, len(data), 2 * len(data) + 5):
+        ticket = writer.submit(file, offset, data)
+    wait(writer, ticket)
+    writer.close()
+    assert (tmp_path / "f").read_bytes() == data + data + bytes(5) + data
+
+
+def test_a_large_write_has_more_time_before_it_is_overdue() -> None:
+    with open("/dev/zero", "wb") as never_synced:
+        writer, begun = LogWriter(), time.monotonic()
+        writer.submit(never_synced.fileno(), 0, bytes(400_000))
+        wait_until(lambda: writer.error and writer.stalled_us(), "the write is overdue")
+        assert time.monotonic() - begun >= 0.2
+        writer.close()
 
 
 def test_writer_renames_between_files(file: int, tmp_path: Path) -> None:
@@ -84,7 +104,7 @@ def test_writer_latches_the_first_failure(
     assert writer.completed() == ticket - 1
     assert writer.error is not None and writer.error[0] == code and call in writer.error[1]
     writer.submit(file, 4, b"never written")
-    assert writer.in_flight_age_us() > 0
+    wait_until(writer.stalled_us, "the write is overdue")
     writer.close()
     assert writer.completed() == ticket - 1
     assert (tmp_path / "f").read_bytes() == b"good"

@@ -1,0 +1,241 @@
+"""Gives the timers unusual settings and misleading evidence, in a cluster without other faults."""
+
+from __future__ import annotations
+
+import struct
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from itertools import count
+from unittest.mock import Mock
+
+import pytest
+
+from kvnode._core.shared.counters import CONSENSUS_LIVENESS, QUORUM_SHORTAGE
+from kvnode.base.activity import Activity
+from kvnode.base.codes import Code
+from kvnode.base.errors import DiskError
+from kvnode.net.frames import Frame, LeaseQuery, MemberChanged
+from kvnode.net.members import MemberOp
+from kvnode.net.peer_frames import DiskFull
+from kvnode.server.consensus.liveness import SLOW_DISK_SECONDS
+from kvnode.server.consensus.membership import MemberRequest
+from kvnode.server.gateway.services import lease_ttl_min
+from tests.oracle.requests import LeaseGrant, Put, Request
+from tests.sim.member import Member
+from tests.sim.simulation import Simulation
+from tests.sim.watchers import SPECS
+from tests.sim.world import MS, SECOND
+from tests.support.config import TIMINGS
+
+LEASE = 7
+
+
+class Calm(Simulation):
+    """Three members with exact clocks, and no clients."""
+
+    def __init__(self, heartbeat_ms: int, election_ms: int) -> None:
+        super().__init__(1, founders=3, heartbeat_ms=heartbeat_ms, election_ms=election_ms,
+                         pre_vote=True, check_quorum=True)
+        self.network.delay_us = (50, 200)
+        for member in self.members.values():
+            member.set_rate(1.0)
+            member.start()
+        self.until(lambda: all(
+            m.up and m.gateway.availability.session_ready for m in self.members.values()), 200)
+        self.first = self.leader()
+        self.term = self.first.node.term
+        self.others = [m for m in self.members.values() if m is not self.first]
+
+    def wait(self, seconds: float) -> None:
+        self.world.run(self.world.now + int(seconds * SECOND))
+
+    def until(self, condition: Callable[[], object], seconds: float) -> None:
+        deadline = self.world.now + seconds * SECOND
+        while not condition():
+            assert self.world.now < deadline, f"not within {seconds} simulated seconds"
+            self.world.run(self.world.now + 5 * MS)
+
+    def write(self, request: Request, seconds: float = 5) -> None:
+        """Executes a request through a follower."""
+        codes: list[int] = []
+        self.checks.record(request)
+        self.others[0].gateway.requests.propose(
+            request.kind, request.encode(), lambda code, _: codes.append(code))
+        self.until(lambda: codes == [Code.OK], seconds)
+
+    def has_lease(self) -> bool:
+        return bool(self.others[0].machine.lease_count())
+
+    def has_kept_its_leader(self) -> bool:
+        return self.leader() is self.first and self.first.node.term == self.term
+
+    def has_new_leader(self) -> bool:
+        return self.leader() in self.others
+
+
+@contextmanager
+def calm(heartbeat_ms: int = 100, election_ms: int = 1000) -> Iterator[Calm]:
+    sim = Calm(heartbeat_ms, election_ms)
+    try:
+        yield sim
+    finally:
+        for member in sim.members.values():
+            member.close()
+
+
+def block_applier(member: Member, is_busy: bool, waits_for_disk: bool = False) -> None:
+    """Stops the applier's turns, and decides what the kernel says about it."""
+    steps = count(0, is_busy)
+    member.applier.frozen = True
+    member.consensus.liveness.activity.read = lambda _: Activity(next(steps), waits_for_disk)
+
+
+def serves_clients(member: Member) -> bool:
+    return member.own_clock() - member.counters.get(CONSENSUS_LIVENESS) < SECOND
+
+
+EXTREMES = {"smallest": (1, 5), "largest": (10_000, 50_000), "uneven": (333, 1999)}
+
+
+@pytest.mark.parametrize("timing", [
+    *(pytest.param(timing, id=name) for name, timing in (TIMINGS | EXTREMES).items()),
+    pytest.param((1, 50_000), id="far apart", marks=pytest.mark.slow(seconds=60)),
+])
+def test_leases_watches_and_elections_at_any_timing(timing: tuple[int, int]) -> None:
+    with calm(*timing) as sim:
+        watcher = sim.watchers[0]
+        watcher.spec, watcher.next = SPECS[0], 1
+        watcher.begin()
+        ttl = lease_ttl_min(sim.first.gateway.start.config)
+        sim.write(LeaseGrant(LEASE, ttl))
+        granted_at = sim.world.now
+        sim.write(Put(b"lock", lease=LEASE))
+        sim.until(lambda: not sim.has_lease(), ttl + 0.3)
+        assert sim.world.now - granted_at > (ttl - 0.1) * SECOND
+        sim.until(lambda: watcher.next == 4, 5)     # it has seen the put and the expiry
+        assert sim.has_kept_its_leader()
+        sim.first.frozen = True
+        sim.until(sim.has_new_leader, 4 * sim.election_ms / 1000)      # votes may split once
+        sim.write(Put(b"lock"))
+
+
+def test_a_busy_applier_costs_neither_the_leadership_nor_a_lease() -> None:
+    with calm() as sim:
+        sim.write(LeaseGrant(LEASE, 2))
+        sim.wait(0.1)
+        busy = [sim.first, sim.others[1]]
+        for member in busy:
+            block_applier(member, is_busy=True)
+        sim.write(Put(b"k"))
+        keep_alive = LeaseQuery(1, struct.pack("<q", LEASE))
+        sim.first.gateway.consensus.send(Frame.KEEP_ALIVE, keep_alive.encode())
+        sim.wait(15)
+        assert sim.has_kept_its_leader() and all(map(serves_clients, busy))
+        assert sim.has_lease(), "its holder is waiting for the response"
+        sim.first.applier.thaw()
+        sim.until(lambda: not sim.has_lease(), 2.3)
+
+
+@pytest.mark.parametrize("waits_for_disk", [False, True])
+def test_a_frozen_applier_costs_the_leadership(waits_for_disk: bool) -> None:
+    with calm() as sim:
+        block_applier(sim.first, is_busy=False, waits_for_disk=waits_for_disk)
+        sim.write(Put(b"k"))
+        sim.wait(SLOW_DISK_SECONDS * waits_for_disk)
+        assert not sim.first.node.muted
+        sim.until(sim.has_new_leader, 3)
+        sim.until(lambda: not serves_clients(sim.first), 1)
+
+
+def test_polling_a_hung_flush_is_no_progress() -> None:
+    with calm() as sim:
+        block_applier(sim.first, is_busy=True)
+        sim.first.applier.thaw()
+        flusher = sim.first.applier.real.opened.flusher
+        flusher.must_wait = flusher.hangs = lambda: True
+        sim.write(Put(b"k"))
+        sim.until(sim.has_new_leader, 3)
+
+
+def test_a_short_election_timeout_does_not_make_a_hiccup_a_stall() -> None:
+    with calm(10, 50) as sim:
+        block_applier(sim.first, is_busy=False)
+        sim.write(Put(b"k"))
+        sim.first.sync_us = 400 * MS
+        sim.write(Put(b"k"))
+        sim.wait(0.4)
+        assert sim.has_kept_its_leader()
+
+
+def test_a_hung_disk_costs_the_leadership() -> None:
+    with calm() as sim:
+        sim.first.sync_us = 1000 * SECOND
+        sim.write(Put(b"k"))
+        sim.until(sim.has_new_leader, 1.3)
+
+
+def test_disks_that_are_all_slow_cost_no_leadership_until_they_hang() -> None:
+    with calm() as sim:
+        for member in sim.members.values():
+            member.sync_us = 3 * SECOND
+        sim.write(Put(b"k"))
+        assert sim.has_kept_its_leader()
+        for member in sim.members.values():
+            member.sync_us = 1000 * SECOND
+        sim.first.node.propose(b"")
+        sim.until(lambda: not sim.leader(), 3 + SLOW_DISK_SECONDS + 1.3)
+
+
+def test_a_false_report_of_full_disks_holds_for_a_second() -> None:
+    with calm(10, 100) as sim:
+        for member in sim.others:
+            sim.first.consensus.disk.on_peer_full(member.id, DiskFull(0))
+        sim.wait(0.9)
+        assert sim.first.counters.get(QUORUM_SHORTAGE), "the others may tick more slowly"
+        sim.until(lambda: not sim.first.counters.get(QUORUM_SHORTAGE), 0.2)
+        assert sim.has_kept_its_leader()
+
+
+def test_a_false_report_of_the_leaders_exit_causes_no_election() -> None:
+    with calm() as sim:
+        sim.others[0].node.report_gone(sim.first.id)
+        sim.wait(3)
+        sim.write(Put(b"k"))
+        assert sim.has_kept_its_leader()
+
+
+def test_a_false_reading_of_free_space_costs_one_transfer() -> None:
+    with calm() as sim:
+        sim.first.log_disk_full = True
+        sim.until(sim.has_new_leader, 1)
+        sim.first.log_disk_full = False
+        sim.wait(2)
+        sim.write(Put(b"k"))
+        assert not sim.first.consensus.disk.shortage and sim.leader().node.term == sim.term + 1
+
+
+def test_a_false_silence_refuses_a_change_only_while_it_lasts() -> None:
+    def remove(member: Member) -> int:
+        replies: list[bytes] = []
+        sim.first.consensus.membership.requests.append(
+            MemberRequest(MemberOp.REMOVE, member.id, sim.first.loop.now, send=replies.append))
+        sim.until(lambda: replies, 15)
+        return MemberChanged.decode(replies[0]).code
+
+    with calm(*TIMINGS["k3s"]) as sim:
+        sim.wait(3)
+        silent, other = sim.others
+        silent.frozen = True
+        assert remove(other) == Code.UNHEALTHY
+        silent.thaw()
+        assert remove(other) == Code.OK
+
+
+def test_leases_expire_although_their_keys_cannot_be_counted() -> None:
+    with calm() as sim:
+        sim.wait(0.5)
+        sim.first.consensus.leases.read_database = read = Mock(side_effect=DiskError("replaced"))
+        for lease in range(1, 6):
+            sim.write(LeaseGrant(lease, 2))
+        sim.until(lambda: not sim.has_lease(), 3)
+        assert read.called

@@ -1,0 +1,34 @@
+"""A thread that works makes progress. One that is stopped, or works for ever, does not."""
+
+from __future__ import annotations
+
+import os
+import signal
+import subprocess
+from itertools import count
+
+from kvnode.base.activity import Activity, ActivityWatch, read_activity
+from kvnode.base.limits import BUSY_SECONDS_MAX
+from tests.support.waiting import wait_until
+
+
+def test_the_kernel_tells_a_busy_process_from_a_stopped_one() -> None:
+    with subprocess.Popen(["sh", "-c", "while :; do :; done"]) as child:
+        try:
+            watch, clock = ActivityWatch(), count(1, 0.001)
+            wait_until(lambda: watch.last_progress(child.pid, 0, next(clock)), "progress")
+            child.send_signal(signal.SIGSTOP)
+            os.waitid(os.P_PID, child.pid, os.WSTOPPED)
+            wait_until(lambda: watch.last_progress(child.pid, 0, now := next(clock)) < now - 0.01,
+                       "ten readings without progress")
+            assert not watch.latest.waits_for_disk
+        finally:
+            child.kill()
+    assert read_activity(child.pid) == Activity()
+
+
+def test_neither_an_endless_loop_nor_a_restart_is_progress() -> None:
+    steps = count()
+    watch = ActivityWatch(lambda _: Activity(next(steps)))
+    assert [watch.last_progress(7, 0, now) for now in (1, 2, BUSY_SECONDS_MAX)] == [0, 2, 2]
+    assert [watch.last_progress(thread, 0, 3) for thread in (8, 9)] == [0, 0]
