@@ -6,7 +6,9 @@ import pytest
 
 from kvnode.base.codes import Code, Kind
 from kvnode.base.config import Config
+from kvnode.proto import rpc_pb2 as pb
 from tests.ext.local_clients import LocalClients
+from tests.ext.memory_store import MemStore
 from tests.oracle.requests import (
     Delete,
     LeaseGrant,
@@ -18,9 +20,8 @@ from tests.oracle.requests import (
     Txn,
 )
 from tests.support.gateway import Applier, applier, gateway, store
-from tests.unit.core.admission.test_admission import AL, ROOT, users
 
-__all__ = ["applier", "gateway", "store", "users"]
+__all__ = ["applier", "gateway", "store"]
 
 A, B, BOTH = Delete(b"a", b"b"), Delete(b"b", b"c"), Delete(b"a", b"c")
 
@@ -80,6 +81,16 @@ def test_large_deletes_get_an_entry_each(site: Site, second: Request) -> None:
     assert codes == [Code.OK] * 2
 
 
-def test_a_user_without_permission_learns_no_size(site: Site, users: object) -> None:
-    assert site.run(BOTH, user=AL) == [Code.PERMISSION_DENIED]
-    assert site.run(BOTH, user=ROOT) == [Code.DELETE_TOO_LARGE]
+def test_a_user_without_permission_learns_no_size(site: Site, store: MemStore) -> None:
+    site.applier.gateway.view.store = store
+    for kind, change in (
+        (Kind.USER_ADD, pb.AuthUserAddRequest(name="root")),
+        (Kind.USER_ADD, pb.AuthUserAddRequest(name="guest")),
+        (Kind.USER_GRANT_ROLE, pb.AuthUserGrantRoleRequest(user="root", role="root")),
+        (Kind.AUTH_ENABLE, pb.AuthEnableRequest()),
+    ):
+        site.applier.gateway.requests.propose(kind, change.SerializeToString(), lambda *_: None)
+        site.applier.turn()
+    root, guest = 1, 2
+    assert site.run(BOTH, user=guest) == [Code.PERMISSION_DENIED]
+    assert site.run(BOTH, user=root) == [Code.DELETE_TOO_LARGE]
