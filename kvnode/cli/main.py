@@ -21,8 +21,9 @@ from __future__ import annotations
 import os
 import re
 import sys
-from collections.abc import Collection, Sequence
+from collections.abc import Collection, Iterable, Sequence
 from contextlib import suppress
+from itertools import pairwise
 
 from kvnode.base.errors import ArgumentError, KvnodeError
 from kvnode.cli.fault import (
@@ -35,7 +36,7 @@ from kvnode.cli.fault import (
     hint_for,
     status_for,
 )
-from kvnode.cli.flags import Command, by_spelling, columns, is_own
+from kvnode.cli.flags import Command, Flag, by_spelling, columns, is_own
 from kvnode.cli.printing import discard_output, report
 from kvnode.cli.session import GLOBAL
 
@@ -171,7 +172,7 @@ def _run(name: str, words: list[str]) -> int:
     found = load(name)
     if isinstance(found, Command):
         return found(name, words)
-    at = _command_at(words)
+    at = _command_at(words, [flag for command in found.values() for flag in command.flags])
     if "" in found and (at is None or words[at] not in found.keys() - {""}):
         return found[""](name, words)
     if at is None:
@@ -186,25 +187,40 @@ def _run(name: str, words: list[str]) -> int:
 
 def split(words: list[str]) -> tuple[str, list[str]]:
     """Returns the command's name and all other arguments. The command is `serve` if there are no
-    arguments, or if they start with one of a node's flags."""
+    arguments, or only flags and their values."""
     first = words[0].partition("=")[0] if words else ""
     if first in _HELP or (not first.startswith("-") and words):
         return words[0], words[1:]
     if first in ("--version", "-version"):
         return "version", ["--all", *words[1:]]
     at = _command_at(words, known_only=True)
-    if at is None and (named := [word for word in words if word in COMMANDS]):
-        from kvnode.base.config_loading import is_flag
-
-        # As in `kvnode --endpoint HOST get a`. That command can explain the flag.
-        at = None if is_flag(first.lstrip("-")) else words.index(named[0])
+    if at is None:
+        at = _command_after_own_flags(words)
     return ("serve", words) if at is None else (words[at], words[:at] + words[at + 1 :])
 
 
-def _command_at(words: list[str], known_only: bool = False) -> int | None:
+def _command_after_own_flags(words: list[str]) -> int | None:
+    """Returns the index of the command in `--data-dir DIR snapshot restore` or `--prefix get a`.
+    Returns None if there is none, as in `--name backup`."""
+    from kvnode.base.config_loading import is_flag
+
+    def is_for_node(word: str) -> bool:
+        return is_flag(word.lstrip("-").partition("=")[0])
+
+    for at, (before, word) in enumerate(pairwise(words), 1):
+        follows_flag = before.startswith("-") and "=" not in before
+        is_value = follows_flag and (is_for_node(before) or is_for_node(words[0]))
+        if word in COMMANDS and not is_value:
+            return at
+    return None
+
+
+def _command_at(
+    words: list[str], flags: Iterable[Flag] = (), known_only: bool = False
+) -> int | None:
     """Returns the index of the first positional argument, or None if there is none. With
-    `known_only`, also returns None if a flag that is not in GLOBAL precedes it."""
-    known = by_spelling(GLOBAL)
+    `known_only`, also returns None if a flag that is not in `flags` or GLOBAL precedes it."""
+    known = by_spelling((*flags, *GLOBAL))
     at = 0
     while at < len(words) and words[at].startswith("-"):
         word = words[at]
