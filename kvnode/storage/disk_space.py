@@ -28,9 +28,9 @@ DATABASE_FULL_TEXT = f"the database's disk is almost full: {_REMEDY}"
 QUORUM_FULL_TEXT = f"the disks of too many members are almost full: {_REMEDY}"
 
 # The disk space that a flush takes per byte of its table: new pages may be half empty, and each
-# change of about 128 bytes may copy a page of 4 KiB.
+# change of about CHANGE_BYTES may copy a page.
 NEW_FACTOR = 2
-COPIED_FACTOR = 32
+CHANGE_BYTES = 128
 TABLE_BYTES_MIN = 64 * 1024
 # Deleting a key copies its part of the index, and adds two records with its name. Measured: 110
 # bytes for 22 of index, 251 for 70, and 2,002 for 889. A compaction at the delete's revision keeps
@@ -108,8 +108,9 @@ def require_space(root: Path, size: int, purpose: str) -> None:
 class Room:
     """Estimates how much new data the database's disk can take. All sizes are in bytes."""
 
-    def __init__(self, reserve: int) -> None:
+    def __init__(self, reserve: int, page_bytes: int) -> None:
         self.reserve = reserve
+        self.copied_factor = page_bytes // CHANGE_BYTES
         self.bytes = math.inf
         """For new data, above all reserves. The caller subtracts what it has written since."""
         self.is_short = False
@@ -131,7 +132,7 @@ class Room:
         if pages_bytes is not None:
             budget = min(budget, pages_bytes)
         if_all_is_copied = (budget - used) // NEW_FACTOR
-        fitting = max(if_all_is_copied, budget // (NEW_FACTOR + COPIED_FACTOR))
+        fitting = max(if_all_is_copied, budget // (NEW_FACTOR + self.copied_factor))
         for_keys = max(self.bytes, self.reserve // RECOVERY_PART)
         if new_keys * KEY_BYTES_MAX > for_keys / 2:
             fitting = min(fitting, int(for_keys // ROOM_PART))

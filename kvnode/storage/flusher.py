@@ -90,6 +90,9 @@ class Database(Protocol):
         Errors: DiskFullError, which may be retried; others are fatal unless `grow` helps.
         """
 
+    def page_bytes(self) -> int:
+        """Returns the size of the file's pages. The machine that created the file has set it."""
+
     def reusable_bytes(self) -> int:
         """Returns the size of the free pages inside the file."""
 
@@ -142,6 +145,9 @@ class LmdbDatabase:
         with self.store.begin_write() as txn:
             txn.put(TREE_META, b"applied", flushed.APPLIED.pack(*flushed.applied_position(txn)))
             txn.commit()
+
+    def page_bytes(self) -> int:
+        return self.store.page_bytes
 
     def reusable_bytes(self) -> int:
         return disk_space.reusable_bytes(self.store)
@@ -211,7 +217,7 @@ class Flusher:
         self._free_at_failure = 0
         self._empty_bytes = store.tables[0].used_bytes
         self._fitting_bytes = self.table_bytes
-        self._room = Room(database.space.reserve)
+        self._room = Room(database.space.reserve, database.page_bytes())
 
     def fileno(self) -> int:
         """Returns the descriptor that becomes readable when a flush ends."""

@@ -84,6 +84,9 @@ class Database:
         sim.flushes += 1
         return self.flushed
 
+    def page_bytes(self) -> int:
+        return 4096
+
     def reusable_bytes(self) -> int:
         return 0
 

@@ -5,7 +5,7 @@ adds up all regions. The regions follow the shared counters in the same in-memor
 (counters.pyx). A restarted process continues where its predecessor stopped, so counters only reset
 when the whole node restarts.
 
-Layout: 4096 bytes of shared counters, then regions of REGION_CELLS u64 each. Region 0 belongs to
+Layout: 64 KiB for the shared counters, then regions of REGION_CELLS u64 each. Region 0 belongs to
 the supervisor, 1 to the applier, 2 to consensus, 3 to the relay, and the rest to the gateways.
 
     cell
@@ -45,12 +45,12 @@ cdef extern from *:
     uint64_t kv_meter_load(const uint64_t *p) noexcept nogil
 
 cdef enum:
-    BASE_BYTES = 4096
+    BASE_BYTES = 65536            # a mapping starts at a page, and pages have up to 64 KiB
     PEERS_AT = 16
     PEER_SERIES = 16              # peers without a series of their own share the last one
     GAUGES_AT = 32
     TOTALS_AT = 512
-    REGION_CELLS = 8192
+    REGION_CELLS = 8192           # 64 KiB too
 
 cdef uint64_t MAGIC = 0x323053524554454D
 

@@ -64,7 +64,7 @@ def test_a_region_is_read_by_others_and_survives_its_writer(path: str) -> None:
     assert Region(path, meters.GATEWAY).process_id == 0
     raw = Path(path).read_bytes()
     assert raw[:64] == b"\7" * 64, "the shared counters were overwritten"
-    at = 4096 + (meters.GATEWAY + 1) * 65536
+    at = 65536 + (meters.GATEWAY + 1) * 65536
     assert struct.unpack_from("<8sQ", raw, at) == (b"METERS02", again)
 
 
