@@ -35,7 +35,7 @@ def test_client_3_5_0_is_refused_and_the_logged_remedy_works(tmp_path: Path) -> 
         done = subprocess.run([program, "-only=kv/txn$", node.address], capture_output=True,
                               text=True, timeout=120)
         assert done.returncode and "PROTOCOL_ERROR" in done.stdout
-        node.wait_line("etcd's Go client 3.5.0 sends an invalid :authority header")
+        node.wait_line("etcd's Go client 3.5.0 sends #initially=")
         address = f"127.0.0.1:{free_ports(1)[0]}"
         with Server([str(find("etcd")), "grpc-proxy", "start", f"--endpoints={node.address}",
                      f"--listen-addr={address}", f"--data-dir={tmp_path}/proxy"],

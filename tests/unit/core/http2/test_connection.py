@@ -271,17 +271,20 @@ def test_max_concurrent_streams() -> None:
     assert server.upcalls() == ["open"] * 3 and not pair.answers[stream].ended
 
 
-def test_the_refusal_of_go_client_3_5_0_is_explained(
-    server: Server, pair: Pair, caplog: pytest.LogCaptureFixture
+@pytest.mark.parametrize("authority, logged", [
+    ("#initially=[http://127.0.0.1:2379]", "#initially=[http://127.0.0.1:2379]"),
+    ("/run/etcd.sock", "/run/etcd.sock"),
+    ("a\x1bb", r"a\x1bb"),
+    pytest.param("/" * 1000, "/" * 200, id="long"),
+])
+def test_a_refused_authority_is_logged(
+    server: Server, pair: Pair, caplog: pytest.LogCaptureFixture, authority: str, logged: str
 ) -> None:
-    def reset(authority: str) -> int | None:
-        stream = pair.open("/t.T/Chat", **{":authority": authority})
-        pair.run()
-        return pair.answers[stream].reset
-
-    assert reset("a b") == h2.errors.ErrorCodes.PROTOCOL_ERROR and not caplog.messages
-    assert reset("#initially=[http://127.0.0.1:2379]") == h2.errors.ErrorCodes.PROTOCOL_ERROR
-    assert "client 3.5.1 or newer" in caplog.text and server.upcalls() == []
+    stream = pair.open("/t.T/Chat", **{":authority": authority})
+    pair.run()
+    assert pair.answers[stream].reset == h2.errors.ErrorCodes.PROTOCOL_ERROR
+    assert [record.fields["authority"] for record in caplog.records] == [logged]
+    assert "over TCP" in caplog.text and server.upcalls() == []
 
 
 # --- closing calls and connections ----------------------------------------------------------------
