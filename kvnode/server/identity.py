@@ -277,11 +277,6 @@ def read_identity_file(layout: Layout) -> dict[str, Any]:
 
 def read_identity(config: Config, raw: dict[str, Any]) -> Identity:
     """Returns the stored identity. Errors: ConfigError, DiskError, RemovedError."""
-    if raw["name"] != config.name:
-        raise ConfigError(
-            f'{config.data_dir} belongs to member "{raw["name"]}", not "{config.name}": '
-            f"start with --name {raw['name']}, or choose another --data-dir"
-        )
     if raw.get("fenced") == WAS_REMOVED:
         raise RemovedError(f"{WAS_REMOVED}: it does not start. {UNUSABLE}")
     if why := raw.get("fenced"):
@@ -289,7 +284,20 @@ def read_identity(config: Config, raw: dict[str, Any]) -> Identity:
     member, cluster = int(raw["member"], 16), int(raw["cluster"], 16)
     founders = tuple(Founder(int(id, 16), name, tuple(urls)) for id, name, urls in raw["founders"])
     starts = bytes.fromhex(raw["starts"])
+    if raw["name"] != config.name:
+        _check_new_name(config, raw["name"], [f for f in founders if f.id != member])
     return Identity(config.name, member, cluster, founders, raw["joined"], starts)
+
+
+def _check_new_name(config: Config, former: str, others: list[Founder]) -> None:
+    """Logs a change of the name. Raises ConfigError if the flags are those of another member."""
+    urls = set(config.initial_advertise_peer_urls)
+    if any(other.name == config.name and urls & set(other.peer_urls) for other in others):
+        raise ConfigError(
+            f'{config.data_dir} belongs to member "{former}", but the name and the peer URL are '
+            f'those of member "{config.name}": start with --name {former}, or choose another '
+            "--data-dir")
+    log.warning(f'this member was named "{former}", and is now named "{config.name}"')
 
 
 def write_identity(layout: Layout, identity: Identity) -> None:

@@ -105,7 +105,6 @@ def damaged_log(data: Path) -> None:
 
 
 DIRECTORIES: list[tuple[Callable[[Path], None], tuple[str, ...], str]] = [
-    (lambda data: None, ("--name", "other"), r'belongs to member \\?"default.*--name default'),
     (newer, (), r"written by kvnode 9\.9.*use that version"),
     (foreign_owner, (), r"belongs to user id 12345.*run as its owner, or change the owner"),
     (no_log, (), r"there is no log: mount its disk, or restore it, or start with an empty"),
