@@ -60,6 +60,7 @@ QUOTA_CLEAR_PART = 0.9                      # NOSPACE is cleared below this frac
 READING_SECONDS_MAX = 30.0                  # how long compaction waits for a read of old revisions
 STALLED_SECONDS = 10.0                      # a process without a heartbeat is logged after this
 HUNG_SECONDS = 60.0                         # and the health checks fail after this
+QUORUM_WAIT_SECONDS = 10.0                  # a start without a leader is reported after this
 HTTP_HEADER_BYTES_MAX = 64 * KIB            # HTTP/1.1: request line and headers
 HTTP_HEADER_LINES_MAX = 500
 HTTP_HEADER_SECONDS = 30.0                  # from a request's first byte to its headers' end

@@ -25,14 +25,11 @@ frames. A peer that reconnects sends HELLO, and the caller decides what to resen
 
 from __future__ import annotations
 
-import os
-import stat
 from typing import Protocol
 
 from kvnode._core.net.process_links import GONE, Message, Peer
-from kvnode.base.errors import DiskError
 
-__all__ = ["GONE", "Endpoint", "Message", "Peer", "private_folder"]
+__all__ = ["GONE", "Endpoint", "Message", "Peer"]
 
 
 class Endpoint(Protocol):
@@ -52,12 +49,3 @@ class Endpoint(Protocol):
 
     def close(self) -> None:
         """Closes all connections."""
-
-
-def private_folder(path: str) -> None:
-    """Creates a folder with mode 0700. Raises DiskError if `path` belongs to another user."""
-    os.makedirs(path, mode=0o700, exist_ok=True)
-    info = os.lstat(path)
-    if not stat.S_ISDIR(info.st_mode) or info.st_uid != os.getuid():
-        raise DiskError(f"{path} is not a folder of this user: remove it or choose another")
-    os.chmod(path, 0o700)

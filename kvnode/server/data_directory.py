@@ -19,6 +19,7 @@ import contextlib
 import fcntl
 import logging
 import os
+import stat
 from glob import glob
 from pathlib import Path
 
@@ -62,7 +63,7 @@ def lock(fd: int, if_busy: str) -> int:
 def claim_folder(path: str, flag: str) -> None:
     """Creates the folder that `flag` names, or closes an existing one to other users.
 
-    The top of a volume often belongs to root, and is writable for a group. It is used as it is.
+    A folder of another user, such as the top of a volume, is used as it is.
     Errors: ConfigError, OSError.
     """
     if os.path.lexists(path) and not os.path.isdir(path):
@@ -76,13 +77,42 @@ def claim_folder(path: str, flag: str) -> None:
 
 
 def _check_owner(path: str) -> None:
+    """Raises ConfigError if `path` belongs to another user, unless this one may use it.
+
+    OpenShift changes a pod's user, and gives access through a group. Root always has access, but
+    the owner could not open the files that root adds. Another user's link could lead anywhere.
+    """
     user = os.getuid()
-    for owner in {os.stat(path).st_uid, os.lstat(path).st_uid} - {user}:
-        if owner != 0 or not os.access(path, os.W_OK):
+    needed = os.R_OK | os.W_OK | (os.X_OK if os.path.isdir(path) else 0)
+    for info in (os.stat(path), os.lstat(path)):
+        is_foreign_link = stat.S_ISLNK(info.st_mode) and info.st_uid != 0
+        if info.st_uid != user and (user == 0 or is_foreign_link or not os.access(path, needed)):
             raise ConfigError(
-                f"{path} belongs to user id {owner}, this process runs as {user}: "
+                f"{path} belongs to user id {info.st_uid}, this process runs as {user}: "
                 "run as its owner, or change the owner"
             )
+
+
+def _check_member_owner(layout: Layout) -> None:
+    """Checks each file of another user's member, so that no refused access looks like damage."""
+    if not os.path.exists(layout.member) or os.stat(layout.member).st_uid == os.getuid():
+        return
+    _check_owner(layout.member)
+    for name in glob("**", root_dir=layout.member, recursive=True):
+        path = os.path.realpath(os.path.join(layout.member, name))
+        if "lost+found" not in name and os.path.exists(path):
+            _check_owner(path)
+
+
+def private_folder(path: str) -> None:
+    """Creates a folder in the data directory, with mode 0700 unless another user owns it."""
+    os.makedirs(path, mode=0o700, exist_ok=True)
+    info = os.lstat(path)
+    if not stat.S_ISDIR(info.st_mode):
+        raise DiskError(f"{path} is not a folder: remove it, or choose another --data-dir")
+    _check_owner(path)
+    if info.st_uid == os.getuid():
+        os.chmod(path, 0o700)
 
 
 def open_data_dir(path: str) -> int:
@@ -91,9 +121,7 @@ def open_data_dir(path: str) -> int:
     if os.path.exists(os.path.join(path, UNFINISHED)) and not os.path.exists(layout.member):
         raise ConfigError(f"a restore or migration into {path} has not finished: run it again")
     try:
-        # Root could write into another user's member, which that user could then no longer open.
-        if os.getuid() == 0 and os.path.exists(layout.member):
-            _check_owner(layout.member)
+        _check_member_owner(layout)
         refuse_newer_format(layout)
         claim_folder(path, "data-dir")
         fd = os.open(layout.lock, os.O_RDWR | os.O_CREAT | os.O_NOFOLLOW, 0o600)

@@ -108,6 +108,10 @@ class Start:
         """
         os.write(self.status_fd, b"ready, with users\n" if users else b"ready\n")
 
+    def report_no_leader(self) -> None:
+        """Notifies the supervisor that this process can't become ready without a leader."""
+        os.write(self.status_fd, b"no leader\n")
+
 
 class JsonFormatter(logging.Formatter):
     """Formats a record as a line of JSON with etcd's keys: level, ts, caller, msg, then the fields.

@@ -2,6 +2,7 @@
 
 Each message is one datagram to the socket in NOTIFY_SOCKET. Without that variable, nothing is sent.
 With WatchdogSec=, the service manager also expects heartbeats, and kills a node that sends none.
+During the start, the node extends TimeoutStartSec= instead.
 """
 
 from __future__ import annotations
@@ -9,11 +10,15 @@ from __future__ import annotations
 import logging
 import os
 import socket
+import time
 from collections.abc import Mapping
+
+from kvnode.server.heartbeats import INTERVAL_SECONDS
 
 log = logging.getLogger("supervisor")
 
 SEND_SECONDS = 1.0
+EXTENSION_US = 90_000_000
 
 
 class ServiceManager:
@@ -27,9 +32,28 @@ class ServiceManager:
         ours = environ.get("WATCHDOG_PID", str(os.getpid())) == str(os.getpid())
         self.watchdog_seconds = int(usec) / 1e6 if self.address and ours and usec.isdigit() else 0
         """The maximum time between heartbeats, or 0 if none are expected."""
+        self.interval = min(INTERVAL_SECONDS, self.watchdog_seconds / 4 or INTERVAL_SECONDS)
+        """The seconds between two calls of `report_alive`."""
+        self.has_started = False
+        self.extend_at = time.monotonic() + INTERVAL_SECONDS
+
+    def report_started(self, status: str) -> None:
+        """Ends the wait of `systemctl start` and of the boot. `systemctl status` shows `status`."""
+        if not self.has_started:
+            self.has_started = True
+            self.notify("READY=1")
+        self.notify(f"STATUS={status}")
+
+    def report_alive(self) -> None:
+        """Keeps the service manager from ending the node."""
+        if not self.has_started and time.monotonic() >= self.extend_at:
+            self.extend_at = time.monotonic() + INTERVAL_SECONDS
+            self.notify(f"EXTEND_TIMEOUT_USEC={EXTENSION_US}")
+        if self.has_started and self.watchdog_seconds:
+            self.notify("WATCHDOG=1")
 
     def notify(self, message: str) -> None:
-        """Sends READY=1, WATCHDOG=1 or STOPPING=1. Blocking: up to SEND_SECONDS on a full queue."""
+        """Sends a message such as STOPPING=1. Blocking: up to SEND_SECONDS on a full queue."""
         if not self.address:
             return
         try:

@@ -22,7 +22,8 @@ Invariants:
      be their cause. One that keeps crashing is restarted after a pause that doubles each time.
   5. A copier is never restarted, and its death only fails its copy.
   6. A child is restarted only after it has exited. net/process_sockets relies on this.
-  7. A child that hangs is reported, and never killed (server/heartbeats).
+  7. A child that hangs is reported, and never killed (server/heartbeats). But if it hangs
+     before the node is ready, the node stops (server/start_watch).
 """
 
 from __future__ import annotations
@@ -53,18 +54,18 @@ from kvnode.base.config import Config
 from kvnode.base.config_loading import without_secrets
 from kvnode.base.curve_keys import read_keys
 from kvnode.base.errors import CallerError, ConfigError, DiskError
+from kvnode.base.limits import STALLED_SECONDS
 from kvnode.base.ports import has_tls, parse_url
 from kvnode.base.system_calls import memfd_create
-from kvnode.net.link import private_folder
 from kvnode.net.listening import open_sockets, real_url, remedy
 from kvnode.net.peer_endpoints import open_requests
 from kvnode.net.peer_frames import incarnation_after
 from kvnode.net.router import check_libzmq
 from kvnode.server import copier
 from kvnode.server.banner import announce
-from kvnode.server.data_directory import lock_log, open_data_dir, refuse_etcd_dir
+from kvnode.server.data_directory import lock_log, open_data_dir, private_folder, refuse_etcd_dir
 from kvnode.server.forked import Process
-from kvnode.server.heartbeats import INTERVAL_SECONDS, Heartbeats
+from kvnode.server.heartbeats import Heartbeats
 from kvnode.server.identity import RemovedError, open_identity
 from kvnode.server.process import (
     EXIT_AGAIN,
@@ -79,6 +80,7 @@ from kvnode.server.process import (
     short_path,
 )
 from kvnode.server.service_manager import ServiceManager
+from kvnode.server.start_watch import StartWatch, watching_own_start
 from kvnode.storage.layout import refuse_other_format
 from kvnode.storage.quarantine import write_quarantine
 from kvnode.storage.reader_tables import create_files, names_of
@@ -177,7 +179,7 @@ def check_certificates(config: Config) -> None:
 class Supervisor:
     """Starts, watches and stops the children."""
 
-    def __init__(self, config: Config) -> None:
+    def __init__(self, config: Config, manager: ServiceManager) -> None:
         copier.check_formats()
         self.data = os.path.abspath(config.data_dir)
         refuse_etcd_dir(self.data)
@@ -241,10 +243,10 @@ class Supervisor:
         self.announced = self.has_users = False
         self.exit_status = 0
         self.started = time.monotonic()
-        self.manager = ServiceManager(os.environ)
-        interval = min(INTERVAL_SECONDS, self.manager.watchdog_seconds / 4 or INTERVAL_SECONDS)
+        self.manager = manager
+        self.start_watch = StartWatch(manager.interval)
         titles = ["supervisor", *(child.title for child in self.children), "relay"]
-        self.heartbeats = Heartbeats(titles, interval)
+        self.heartbeats = Heartbeats(titles, manager.interval)
         self.check_at = 0.0
 
     def _sockets(self) -> list[socket.socket]:
@@ -322,6 +324,8 @@ class Supervisor:
             if child.role == "consensus" and self.config.force_new_cluster:
                 # Repeating it after a restart would remove the members that have joined since.
                 self.config = replace(self.config, force_new_cluster=False)
+        if b"no leader" in data and not self.announced:
+            self.manager.report_started("waiting for a quorum")
         if not data:
             self._close_status(child)
 
@@ -333,9 +337,26 @@ class Supervisor:
             heartbeats.beat("supervisor")
             heartbeats.report()
             on_time = max(heartbeats.silences().values()) < 2 * heartbeats.interval
-            if on_time and self.announced and self.manager.watchdog_seconds:
-                self.manager.notify("WATCHDOG=1")
+            if not self.announced:
+                self.check_start()
+            if on_time or not self.announced:
+                self.manager.report_alive()
         return self.check_at - now
+
+    def check_start(self) -> None:
+        """Stops the node if one of its children has made no progress for long."""
+        watch, silences = self.start_watch, self.heartbeats.silences()
+        applier = self.children[0]
+        for child in self.children:
+            if child.ready:
+                progressed = silences.get(child.title, 0) < STALLED_SECONDS
+            elif child.process is None or (child.role == "consensus" and not applier.ready):
+                progressed = True       # It waits for its restart, or for the applier.
+            else:
+                progressed = watch.has_run(child.title, child.process.pid)
+            if watch.gives_up(child.title, progressed):
+                self.exit_status = 1
+                self.stopping = True
 
     def on_death(self, child: Child) -> None:
         """Restarts a child that has exited, or stops the node."""
@@ -365,6 +386,7 @@ class Supervisor:
         child.start_at = now + pause
         if child.role in EXPOSED or status == EXIT_NO_SPACE:
             self.heartbeats.excuse(child.title)     # restarting the whole node would not help
+            self.start_watch.excuse(child.title)
         if status == -signal.SIGKILL and self.config.memory_limit_bytes:
             fields["hint"] = "the node may have reached its memory limit: see docs/sizing.md"
         log.warning("a process died, starting it again",
@@ -472,7 +494,7 @@ class Supervisor:
             if not (events := self.poll.poll(seconds, maxevents=1)):
                 continue
             ((fd, _),) = events
-            self.stopping = fd == wake_read
+            self.stopping |= fd == wake_read
             for child in self.children:
                 if fd == child.status_fd:
                     self.on_status(child)
@@ -489,7 +511,7 @@ class Supervisor:
                 took = time.monotonic() - self.started
                 announce(self.config, self.identity.member, self.identity.cluster, self.data,
                          list(self.listeners["native"]), took, self.has_users)
-                self.manager.notify("READY=1")
+                self.manager.report_started("serving")
         self.stop()
         return self.exit_status
 
@@ -551,12 +573,14 @@ def run(config: Config, warnings: Sequence[str] = ()) -> int:
         log.warning(text)
     failpoint.arm("supervisor")
     _set_title(config)
+    manager = ServiceManager(os.environ)
     try:
         check_libzmq()
-        node = Supervisor(config)
+        with watching_own_start(manager, config.auto_join or bool(config.discovery_endpoints)):
+            node = Supervisor(config, manager)
     except RemovedError as error:       # Invariant 2 applies, as in `on_death`.
         log.error(str(error))
-        ServiceManager(os.environ).notify("READY=1")
+        manager.notify("READY=1")
         return 0
     except (CallerError, DiskError, OSError) as error:
         log.critical(str(error))

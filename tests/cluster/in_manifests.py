@@ -223,8 +223,9 @@ def test_units(site: Site) -> None:
     elsewhere = f'ETCD_NAME=another\nDAEMON_ARGS="--config-file={file}"\n'
     start(third, unit(DEBIAN_UNIT, third, elsewhere))
     for name, sock in listening.items():
-        text, [(_, _, credentials)], *_ = sock.recvmsg(64, socket.CMSG_SPACE(12))
-        assert text == b"READY=1"
+        text = b""
+        while text != b"READY=1":
+            text, [(_, _, credentials)], *_ = sock.recvmsg(64, socket.CMSG_SPACE(12))
         assert struct.unpack("3i", credentials)[0] == site.running[name].pid
         sock.close()
     site.check()

@@ -115,6 +115,26 @@ def test_root_leaves_the_member_of_another_user_alone(volume: Volumes) -> None:
     assert data.stat().st_mode & 0o777 == 0o775 and listing(data) == {"lost+found", "member"}
 
 
+@pytest.mark.slow(seconds=10)
+def test_another_users_member_is_used_if_all_its_files_are_accessible(volume: Volumes) -> None:
+    """OpenShift gives a pod another user, and the kubelet opens the files to the pod's group."""
+    data = volume("data") / "data"
+    with Node(data) as node, Client(node.endpoint, timeout=60) as client:
+        client.put(b"key", b"value")
+        node.kill()     # This leaves its sockets behind.
+    subprocess.run(["chown", "-hR", f"{USER + 1}:{USER}", data], check=True)
+    subprocess.run(["chmod", "-R", "g+rwX", data], check=True)
+    (database,) = data.rglob("data.mdb")
+    database.chmod(0o640)
+    with pytest.raises(RuntimeError, match=f"data.mdb belongs to user id {USER + 1}"):
+        Node(data, prefix=CONTAINER).start()
+    database.chmod(0o660)
+    with Node(data, prefix=CONTAINER) as node, Client(node.endpoint, timeout=60) as client:
+        client.defragment()
+        assert client.get(b"key").value == b"value"
+    contained(node, "verify", data)
+
+
 def test_dev_accepts_a_new_volume(tmp_path: Path) -> None:
     (tmp_path / "lost+found").mkdir()
     os.close(open_plan(tmp_path, 1, None)[1])

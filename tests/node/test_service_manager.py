@@ -59,8 +59,11 @@ def test_service_reports_readiness(
     server = kind(tmp_path / "data")
     server.env |= {"NOTIFY_SOCKET": address, "WATCHDOG_USEC": str(WATCHDOG_US)}
     with server:
-        assert receiver.recv(64) == b"READY=1"
+        while (message := receiver.recv(64)).startswith(b"EXTEND_TIMEOUT_USEC="):
+            pass
+        assert message == b"READY=1"
         if isinstance(server, Node):
+            assert receiver.recv(64) == b"STATUS=serving"
             check_watchdog(server, receiver)
             # Keep reading, because the socket queues only ten datagrams.
             os.kill(server.pid, signal.SIGTERM)

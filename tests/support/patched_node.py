@@ -18,6 +18,7 @@ long. The node's processes are forked from this one, so they inherit the patches
 | KVNODE_TEST_NO_WINDOW=1 | exactly-once execution is disabled |
 | KVNODE_TEST_READ_INDEX=1 | a sole voter confirms its reads with consensus too |
 | KVNODE_TEST_SHARE_TABLES=1 | the test can read the memtables (support/live_database) |
+| KVNODE_TEST_START_SPEED=N | a start is checked, reported and given up N times sooner |
 """
 
 from __future__ import annotations
@@ -98,11 +99,11 @@ def format(text: str) -> None:
 
 
 def heartbeat_speed(text: str) -> None:
-    from kvnode.server import supervisor
+    from kvnode.server import service_manager
     from kvnode.server.heartbeats import Heartbeats
 
     keep = Heartbeats.silences
-    supervisor.INTERVAL_SECONDS /= int(text)
+    service_manager.INTERVAL_SECONDS /= int(text)
     Heartbeats.silences = lambda self: {    # type: ignore[method-assign]
         title: seconds * int(text) for title, seconds in keep(self).items()}
 
@@ -150,12 +151,23 @@ def share_tables(_: str) -> None:
     outside.Outside.__init__ = create     # type: ignore[method-assign]
 
 
+def start_speed(text: str) -> None:
+    from kvnode.server import service_manager, start_watch
+    from kvnode.server.gateway import gateway
+
+    service_manager.INTERVAL_SECONDS /= int(text)
+    start_watch.HUNG_SECONDS /= int(text)
+    start_watch.QUORUM_WAIT_SECONDS /= int(text)
+    gateway.QUORUM_WAIT_SECONDS /= int(text)
+    gateway.LOG_AGAIN_SECONDS /= int(text)
+
+
 CHANGES: dict[str, Callable[[str], None]] = {
     f"KVNODE_TEST_{change.__name__.upper()}": change
     for change in (
         apply_bug, connection_bug, early_cut, export_bytes_per_second, export_stall_seconds, format,
         heartbeat_speed, lease_checkpoint_seconds, log_kept_bytes, map_bytes, no_window,
-        read_index, share_tables,
+        read_index, share_tables, start_speed,
     )
 }
 

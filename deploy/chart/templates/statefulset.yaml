@@ -104,7 +104,8 @@ spec:
             - {name: native, containerPort: 2382}
             {{- end }}
           # A member that starts responds only once it has a leader and has caught up. A restart
-          # would not speed that up, so the start has no time limit.
+          # would not speed that up, so this probe has no time limit. The node itself exits if its
+          # start makes no progress for 60 s.
           startupProbe:
             httpGet: {path: /livez, port: metrics}
             periodSeconds: 5

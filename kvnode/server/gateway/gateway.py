@@ -37,7 +37,7 @@ from kvnode._core.shared.counters import QUARANTINE, READING, SharedCounters
 from kvnode.base.clock import random_u64
 from kvnode.base.codes import Code, Kind
 from kvnode.base.failpoint import armed, hit
-from kvnode.base.limits import ENTRY_BYTES_MAX, MIB
+from kvnode.base.limits import ENTRY_BYTES_MAX, MIB, QUORUM_WAIT_SECONDS
 from kvnode.net.frames import Frame, Head, Hello, Leader, MemberChanged, Role
 from kvnode.net.link import Message
 from kvnode.proto import kvnodepb_pb2 as kvnodepb
@@ -70,6 +70,7 @@ log = logging.getLogger("gateway")
 TICK_SECONDS = 1.0
 BLOCKED_SECONDS = 0.001
 DRAIN_SECONDS = 1.5
+LOG_AGAIN_SECONDS = 30.0
 
 
 class Gateway:
@@ -210,6 +211,8 @@ class Gateway:
         self.native.on_connections = guard.hurry
         self.start.heartbeats.keep_beating(f"gateway-{self.start.number}", self.loop.call_later)
         self.turns.every(TICK_SECONDS, self.tick)
+        if self.start.number == 0:
+            self.loop.call_later(QUORUM_WAIT_SECONDS, self.explain_wait)
 
     def open_session(self) -> None:
         """Register this incarnation's session through the log."""
@@ -244,6 +247,21 @@ class Gateway:
         if self.availability.session_ready and not self.cluster.is_joining and not self.is_ready:
             self.is_ready = True
             self.start.ready(users=self.users.state()[0])
+
+    def explain_wait(self) -> None:
+        """Log why this member is not ready, again and again until it is."""
+        if self.is_ready:
+            return
+        if not self.leader_known:
+            why = "it is opening its database and its log"
+        elif self.cluster.reported_leader:
+            why = "it has a leader, and has yet to catch up"
+        else:
+            why = ("it waits for a quorum. Start the other members, and check that they reach each "
+                   "other's peer URLs. If a majority is lost for good, see `kvnode recover --help`")
+            self.start.report_no_leader()
+        log.warning(f"this member is not ready: {why}")
+        self.loop.call_later(LOG_AGAIN_SECONDS, self.explain_wait)
 
     # --- turns ----------------------------------------------------------------------------------
 
