@@ -67,6 +67,7 @@ def pods_of(objects: list[Any]) -> list[Any]:
     for job in of_kind(objects, "CronJob"):
         pods.append(job["spec"]["jobTemplate"]["spec"]["template"])
     pods += [found["spec"]["template"] for found in of_kind(objects, "Deployment")]
+    pods += [found["spec"]["template"] for found in of_kind(objects, "Job")]
     (members,) = of_kind(objects, "StatefulSet")
     member = members["spec"]["template"]
     member["spec"]["volumes"].append({"name": "data", "persistentVolumeClaim": {"claimName": "a"}})
