@@ -12,6 +12,7 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 
+from tests.deploy.kubelets import Kubelets
 from tests.deploy.programs import program
 from tests.support.authority import SERVER, Authority
 from tests.support.node import Node
@@ -34,6 +35,8 @@ class ApiServer(Server):
     """The API server at `host`. It enforces RBAC and pod security."""
 
     name = "kube-apiserver"
+    runs_pods = False
+    enter = ()      # the words before a command that has to reach it
 
     def __init__(self, folder: Path, storage_address: str, host: str) -> None:
         self.host, (self.port,) = host, free_ports(1)
@@ -81,13 +84,13 @@ class ApiServer(Server):
 class Namespace:
     """A namespace with at most one release of the chart, named kvnode."""
 
-    def __init__(self, server: ApiServer, name: str) -> None:
+    def __init__(self, server: ApiServer | Kubelets, name: str) -> None:
         self.server, self.name = server, name
         self.flags = f"--kubeconfig={server.kubeconfig}", f"--namespace={name}"
 
     def kubectl(self, *words: str, stdin: str = "") -> str:
         cache = f"--cache-dir={self.server.kubeconfig.parent}/cache"
-        return run(program("kubectl"), *self.flags, cache, *words, stdin=stdin)
+        return run(*self.server.enter, program("kubectl"), *self.flags, cache, *words, stdin=stdin)
 
     def get(self, resource: str) -> Any:
         return json.loads(self.kubectl("get", resource, "--output=json"))
@@ -96,7 +99,9 @@ class Namespace:
         self.kubectl("create", "--filename=-", *flags, stdin=json.dumps(manifest))
 
     def helm(self, *words: str | Path, stdin: str = "") -> str:
-        return run(program("helm"), *self.flags, *words, stdin=stdin)
+        if not self.server.runs_pods:
+            words += ("--no-hooks",)    # Helm would wait for their pods.
+        return run(*self.server.enter, program("helm"), *self.flags, *words, stdin=stdin)
 
     def release(self, values: object) -> None:
         """Installs or upgrades the release."""

@@ -19,6 +19,7 @@ INSTALL_SECONDS_MAX = 600
 
 CONDA = {
     "bwrap": "bubblewrap",
+    "coredns": "coredns",
     "docker-compose": "docker-compose",
     "helm": "kubernetes-helm",
     "kube-apiserver": "kubernetes-server",
@@ -26,22 +27,26 @@ CONDA = {
     "kube-scheduler": "kubernetes-server",
     "kubectl": "kubernetes-client",
     "kubeadm": "kubernetes-server",
+    "kubelet": "kubernetes-node",
+    "kube-proxy": "kubernetes-node",
     "prometheus": "prometheus",
     "traefik": "traefik",
     "actionlint": "actionlint",
 }
 """The conda-forge package of each program. It is installed into CACHE."""
 
-DEBIAN_UNPACKED = {"promtool": "prometheus"}
+DEBIAN_UNPACKED = {"containerd": "containerd", "promtool": "prometheus"}
 """These Debian packages are only unpacked into CACHE, because installing them starts services."""
 
 DEBIAN = {
     "aardvark-dns": "aardvark-dns",
+    "conntrack": "conntrack",
     "debootstrap": "debootstrap",
     "ip": "iproute2",
     "iptables": "iptables",
     "netavark": "netavark",
     "podman": "podman",
+    "ptp": "containernetworking-plugins",
     "runc": "runc",
 }
 """These Debian packages are installed on the system, which needs root."""
@@ -67,8 +72,8 @@ def program(name: str) -> Path:
 
 
 def _find(name: str) -> str | None:
-    folders = [*os.get_exec_path(), "/usr/sbin", "/usr/lib/podman", f"{CACHE}/{name}/bin",
-               f"{CACHE}/{name}/usr/bin"]
+    folders = [*os.get_exec_path(), "/usr/sbin", "/usr/lib/podman", "/usr/lib/cni",
+               f"{CACHE}/{name}/bin", f"{CACHE}/{name}/usr/bin"]
     return shutil.which(name, path=os.pathsep.join(folders))
 
 

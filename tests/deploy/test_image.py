@@ -95,21 +95,31 @@ def test_the_image_runs_in_kubeadms_static_pod(host: Host, tmp_path: Path) -> No
     (tmp_path / "data").mkdir(mode=0o700, exist_ok=True)
     security = etcd["securityContext"]
     assert security["readOnlyRootFilesystem"] and security["capabilities"] == {"drop": ["ALL"]}
-    host.podman(
-        "run", "--detach", "--name=etcd", "--network=host", *READ_ONLY, *NO_PRIVILEGES,
+    start = (
+        "run", "--replace", "--detach", "--name=etcd", "--network=host", *READ_ONLY, *NO_PRIVILEGES,
         f"--user={security['runAsUser']}:{security['runAsGroup']}",
         *(f"--volume={paths[one['name']]}:{one['mountPath']}" for one in etcd["volumeMounts"]),
         etcd["image"], *etcd["command"])
+    host.podman(*start)
 
     ports = {port["name"]: port["containerPort"] for port in etcd.get("ports", [])}
     for probe in ("startupProbe", "readinessProbe", "livenessProbe"):
         get = etcd[probe]["httpGet"]
         url = f"http://{get['host']}:{ports.get(get['port'], get['port'])}{get['path']}"
         host.eventually(sys.executable, "-c", GET, url)
-    assert host.podman(
-        "exec", "etcd", "etcdctl", f"--endpoints=https://{address}:2379",
+    etcdctl = (
+        "podman", "exec", "etcd", "etcdctl", f"--endpoints=https://{address}:2379",
         f"--cacert={pki}/etcd/ca.crt", f"--cert={pki}/etcd/healthcheck-client.crt",
-        f"--key={pki}/etcd/healthcheck-client.key", "put", "a", "1") == "OK\n"
+        f"--key={pki}/etcd/healthcheck-client.key")
+    assert host.run(*etcdctl, "put", "a", "1") == "OK\n"
+
+    # Kubernetes' own steps for a restore give no name and no peer URL.
+    host.run(*etcdctl, "snapshot", "save", tmp_path / "data/saved.db")
+    host.podman("stop", "etcd")
+    old = (tmp_path / "data").rename(tmp_path / "old")
+    host.run(KVNODE, "--data-dir", tmp_path / "data", "snapshot", "restore", old / "saved.db")
+    host.podman(*start)
+    assert host.eventually(*etcdctl, "get", "a") == "a\n1\n"
 
 
 def test_compose_runs_three_members_that_keep_their_data(host: Host, tmp_path: Path) -> None:
@@ -156,6 +166,10 @@ ETCD_LISTEN_PEER_URLS=https://127.0.0.1:2380
 ETCD_INITIAL_ADVERTISE_PEER_URLS=https://127.0.0.1:2380
 KVNODE_LISTEN_ZMQ_URLS=tcp://127.0.0.1:7000
 """
+WITHOUT_QUORUM = """
+ETCD_DATA_DIR=/var/lib/kvnode/another
+ETCD_INITIAL_CLUSTER=first=https://127.0.0.1:2380,second=https://127.0.0.1:2390
+"""
 BOOT = "mount -t cgroup2 none /sys/fs/cgroup && exec /lib/systemd/systemd --unit=basic.target"
 
 
@@ -198,5 +212,9 @@ def test_the_unit_runs_a_node_under_systemd(host: Host, tmp_path: Path) -> None:
         inside("systemctl", "stop", "kvnode")
         assert (state("Result"), state("ExecMainStatus")) == ("success", "0")
         assert "Operation not permitted" not in inside("journalctl", "--unit=kvnode")
+
+        (tmp_path / "settings").write_text(UNIT_SETTINGS + WITHOUT_QUORUM)
+        inside("systemctl", "start", "kvnode")      # The boot waits for the same job.
+        assert (state("ActiveState"), state("StatusText")) == ("active", "waiting for a quorum")
     finally:
         print(inside("journalctl", "--unit=kvnode", "--lines=60"))
