@@ -68,7 +68,6 @@ cdef enum:
     READ_BYTES = 262144
     SHORT_READ_BYTES = 16384       # for a connection that may have to pause
     LARGE_HEADERS_BYTES = 4096     # HPACK fits thousands of these into one read
-    LOGGED_BYTES = 200             # of a refused header
     WRITE_BYTES = 262144
     SCRATCH_KEEP = 1048576
     STREAM_WINDOW = 1048576
@@ -84,12 +83,6 @@ cdef enum:
     LINGER_US = 1000000
     SWEEP_US = 400000
     IDLE_PING_US = 7200000000
-
-INVALID_AUTHORITY = (
-    "a call was refused: its :authority header is not a valid host name. Older gRPC clients, such "
-    "as etcd's Go client 3.4, send the path of a Unix socket: let them connect over TCP. etcd's Go "
-    "client 3.5.0 sends #initially=...: rebuild the program with client 3.5.1 or newer, or let it "
-    "connect through `etcd grpc-proxy`")
 
 cdef const char **STATUS_TEXT = [
     b"0", b"1", b"2", b"3", b"4", b"5", b"6", b"7", b"8", b"9", b"10", b"11", b"12", b"13", b"14",
@@ -144,10 +137,7 @@ cdef int cb_error(nghttp2_session *session, int code, const char *text, size_t n
     try:
         _, found, rest = text[:n].partition(b"name: [:authority], value: [")
         if found:
-            authority = rest.removesuffix(b"]")[:LOGGED_BYTES].decode("latin-1")
-            fields = {"remote-addr": (<Connection> user).peer,
-                      "authority": authority.encode("unicode_escape").decode()}
-            connection_errors.log.warning(INVALID_AUTHORITY, extra={"fields": fields})
+            connection_errors.report_authority(rest.removesuffix(b"]"), (<Connection> user).peer)
         return 0
     except BaseException as error:
         return defer_error(user, error)
