@@ -95,6 +95,9 @@ class Database(Protocol):
     def paced(self) -> AbstractContextManager[None]:
         """Returns a context in which this thread's writes go to the disk in small parts."""
 
+    def page_bytes(self) -> int:
+        """Returns the size of the file's pages. The machine that created the file has set it."""
+
     def reusable_bytes(self) -> int:
         """Returns the size of the free pages inside the file."""
 
@@ -150,6 +153,9 @@ class LmdbDatabase:
         with self.store.begin_write() as txn:
             txn.put(TREE_META, b"applied", flushed.APPLIED.pack(*flushed.applied_position(txn)))
             txn.commit()
+
+    def page_bytes(self) -> int:
+        return self.store.page_bytes
 
     def reusable_bytes(self) -> int:
         return disk_space.reusable_bytes(self.store)
@@ -221,7 +227,7 @@ class Flusher:
         self._free_at_failure = 0
         self._empty_bytes = store.tables[0].used_bytes
         self._fitting_bytes = self.table_bytes
-        self._room = Room(database.space.reserve)
+        self._room = Room(database.space.reserve, database.page_bytes())
 
     def fileno(self) -> int:
         """Returns the descriptor that becomes readable when a flush ends."""

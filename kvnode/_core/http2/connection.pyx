@@ -84,10 +84,6 @@ cdef enum:
     SWEEP_US = 400000
     IDLE_PING_US = 7200000000
 
-OLD_CLIENT = ("a call was refused: etcd's Go client 3.5.0 sends an invalid :authority header "
-              "(#initially=...). Rebuild the program with client 3.5.1 or newer, or let it connect "
-              "through `etcd grpc-proxy`")
-
 cdef const char **STATUS_TEXT = [
     b"0", b"1", b"2", b"3", b"4", b"5", b"6", b"7", b"8", b"9", b"10", b"11", b"12", b"13", b"14",
     b"15", b"16"]
@@ -139,9 +135,9 @@ cdef int cb_error(nghttp2_session *session, int code, const char *text, size_t n
     """Explains a refusal whose client sees only PROTOCOL_ERROR. nghttp2 can't be made to accept
     this header while it validates any, and it reports the header only in this text."""
     try:
-        if b"name: [:authority], value: [#initially=" in text[:n]:
-            connection_errors.log.warning(
-                OLD_CLIENT, extra={"fields": {"remote-addr": (<Connection> user).peer}})
+        _, found, rest = text[:n].partition(b"name: [:authority], value: [")
+        if found:
+            connection_errors.report_authority(rest.removesuffix(b"]"), (<Connection> user).peer)
         return 0
     except BaseException as error:
         return defer_error(user, error)
