@@ -7,6 +7,12 @@ from __future__ import annotations
 
 from kvnode.base.codes import STATUS, Code, Grpc, code_of
 
+REPLACE_MEMBER = (
+    "replace this member: run `kvnode member remove` and `kvnode member add`, and start it with an "
+    "empty data directory (docs/operations.md#a-member-is-lost). If it is the only member, restore "
+    "a backup")
+"""The remedy for damage that a member can't repair."""
+
 
 class KvnodeError(Exception):
     """Root of all errors that kvnode raises on purpose."""

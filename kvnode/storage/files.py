@@ -1,17 +1,27 @@
-"""Durable file operations and file locks for the state folder."""
+"""Durable file operations and file locks for the state folder.
+
+A *checked* file ends with one more line, which has the checksum of its content:
+
+    1
+    crc32c 90f599e3
+"""
 
 from __future__ import annotations
 
 import contextlib
 import errno
 import fcntl
+import logging
 import os
 import time
 from io import FileIO
 from pathlib import Path
 
+from kvnode._core.bytes.crc32c import crc32c
 from kvnode.base.atomic_file import atomic_file, fsync_dir, private
-from kvnode.base.errors import CallerError, DiskError
+from kvnode.base.errors import REPLACE_MEMBER, CallerError, CorruptionError, DiskError
+
+log = logging.getLogger("storage")
 
 
 class DiskFullError(DiskError):
@@ -51,13 +61,34 @@ def remove_durably(path: Path) -> None:
         fsync_dir(path.parent)
 
 
-def read_numbers(path: Path) -> list[int]:
-    """Returns the numbers in a text file, or [] if it is missing or contains anything else."""
+def _with_checksum(content: bytes) -> bytes:
+    return b"%s\ncrc32c %08x\n" % (content, crc32c(content))
+
+
+def write_checked(path: Path, text: str) -> None:
+    """Writes a small text file with a checksum. Durability and errors: as for `write_durably`."""
+    write_durably(path, _with_checksum(text.encode()))
+
+
+def read_checked(path: Path) -> str | None:
+    """Returns the text of a checked file, or None if it is missing. Errors: CorruptionError."""
     try:
-        fields = path.read_bytes().split()
+        data = path.read_bytes()
     except FileNotFoundError:
+        return None
+    content = data[: -len(_with_checksum(b""))]
+    if data != _with_checksum(content):
+        raise CorruptionError(f"{path} is damaged (wrong checksum): {REPLACE_MEMBER}")
+    return content.decode()
+
+
+def read_numbers(path: Path) -> list[int]:
+    """Returns the numbers in a checked file, or [] if it is missing or damaged. Logs damage."""
+    try:
+        return list(map(int, (read_checked(path) or "").split()))
+    except CorruptionError:
+        log.warning(f"{path} is damaged, and is ignored")
         return []
-    return list(map(int, fields)) if all(map(bytes.isdigit, fields)) else []
 
 
 def lock_file(path: Path, exclusive: bool, wait_seconds: float = 0.0) -> FileIO:

@@ -11,7 +11,7 @@ Invariants:
 Little-endian:
 
     0  8 bytes  "KVNFLUSH"
-    8  u32      version of the storage format = 4
+    8  u32      version of the storage format = 5
     12 u64      applied index
     20 u64      applied term
     28 u64      length of data.mdb in bytes
@@ -19,7 +19,7 @@ Little-endian:
 
 Example, without the CRC: index 300 in term 2, 65,536 bytes
 
-    4b564e464c555348 04000000 2c01000000000000 0200000000000000 0000010000000000
+    4b564e464c555348 05000000 2c01000000000000 0200000000000000 0000010000000000
 """
 
 from __future__ import annotations
@@ -37,7 +37,7 @@ from kvnode.storage.files import write_durably
 
 FLUSHED = "flushed"
 MAGIC = b"KVNFLUSH"
-VERSION = 4
+VERSION = 5
 BODY = struct.Struct("<8sIQQQ")
 APPLIED = struct.Struct("<QQ")
 

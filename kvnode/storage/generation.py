@@ -159,7 +159,7 @@ def install(opened: Opened, index: int, term: int) -> Retired:
     Blocking: a few short syncs. Errors: CorruptionError if the snapshot is missing.
     """
     hit("install")
-    number = adopt(opened.root, index, term, f"the log starts after it, so {layout.REJOIN}")
+    number = adopt(opened.root, index, term, "the log starts after it")
     hit("install-renamed")
     retired = _switch(opened, _open(opened, number))
     hit("installed")

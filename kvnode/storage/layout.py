@@ -1,7 +1,7 @@
 """The files in the state folder, and which generation of the database is current.
 
     state/
-      CURRENT        the number of the current generation, as text; replaced by rename
+      CURRENT        the number of the current generation, in a checked file (storage/files)
       QUARANTINE     see storage/quarantine
       writer.lock    locked by the only writer for as long as it runs
       00000001/      a generation
@@ -17,16 +17,19 @@
 
 from __future__ import annotations
 
+import logging
 import os
 import shutil
 from contextlib import suppress
 from pathlib import Path
 
 from kvnode.base.atomic_file import fsync_dir
-from kvnode.base.errors import CorruptionError
-from kvnode.storage.files import remove_durably, write_durably
+from kvnode.base.errors import REPLACE_MEMBER, CorruptionError
+from kvnode.storage.files import read_checked, remove_durably, write_checked
 from kvnode.storage.flushed import FLUSHED, Flushed, read_flushed
 from kvnode.storage.snapshot.file_format import generation_name
+
+log = logging.getLogger("storage")
 
 CURRENT = "CURRENT"
 WRITER_LOCK = "writer.lock"
@@ -35,7 +38,6 @@ DATA = "data.mdb"
 LOCK = "lock.mdb"
 INCOMING = ".incoming"
 RECEIVED = "snapshot"
-REJOIN = "remove the data directory of this member and let it rejoin"
 
 
 def folder_of(root: Path, generation: int) -> Path:
@@ -55,15 +57,28 @@ def generations(root: Path) -> list[int]:
 
 
 def current_generation(root: str | Path) -> int | None:
-    """Returns the generation that CURRENT names, or None if there is no such file."""
-    path = Path(root) / CURRENT
-    try:
-        text = path.read_text()
-    except FileNotFoundError:
-        return None
-    if not text.strip().isdigit():
-        raise CorruptionError("CURRENT does not contain a generation number", str(path))
-    return int(text)
+    """Returns the generation that CURRENT names, or None without it. Errors: CorruptionError."""
+    text = read_checked(Path(root, CURRENT))
+    return None if text is None else int(text)
+
+
+def restore_current(root: Path) -> None:
+    """Writes CURRENT again if it is missing or damaged, and only one generation is complete.
+
+    That one was current, because a generation stays complete until CURRENT names another.
+    Errors: CorruptionError if there are several.
+    """
+    with suppress(CorruptionError):
+        if current_generation(root) is not None:
+            return
+    complete = [number for number in generations(root) if read_flushed(folder_of(root, number))]
+    if len(complete) > 1:
+        raise CorruptionError(
+            f"{root / CURRENT} is missing or damaged, and there are several generations: move all "
+            f"away but the one that was in use, or {REPLACE_MEMBER}")
+    if complete:
+        log.warning(f"{root / CURRENT} was missing or damaged, and is written again")
+        set_current(root, complete[0])
 
 
 def next_generation(root: Path) -> int:
@@ -89,7 +104,7 @@ def refuse_other_format(root: str) -> None:
 def set_current(root: Path, generation: int) -> None:
     """Makes every later start use this generation. Durability: on return."""
     require_flushed(folder_of(root, generation))
-    write_durably(root / CURRENT, f"{generation}\n".encode())
+    write_checked(root / CURRENT, str(generation))
 
 
 def has_snapshot(root: Path, index: int, term: int) -> bool:

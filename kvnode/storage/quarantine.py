@@ -2,7 +2,8 @@
 
 Role: the file `QUARANTINE` next to CURRENT names a generation that must not be read or written. It
 exists, across restarts, from the moment corruption is found until another member's snapshot has
-replaced the database. Callers: the applier, the supervisor, gateways. It has three lines:
+replaced the database. Callers: the applier, the supervisor, gateways. It has a checksum
+(storage/files), and three lines:
 
     the generation and its applied index
     the reason
@@ -28,7 +29,7 @@ from typing import NamedTuple
 from kvnode.base.errors import CorruptionError, DiskError
 from kvnode.base.failpoint import hit
 from kvnode.storage import layout
-from kvnode.storage.files import remove_durably, write_durably
+from kvnode.storage.files import read_checked, remove_durably, write_checked
 from kvnode.storage.generation import adopt
 from kvnode.storage.store import flushed_index, lock_writer
 from kvnode.storage.table_registry import TableRegistry
@@ -50,31 +51,30 @@ def write_quarantine(root: str | Path, index: int, why: str, members: bytes = b"
 
     `members` is the member table, which can't be read from the database during the quarantine.
     """
+    layout.restore_current(Path(root))
     with suppress(OSError, DiskError):
         index = max(index, flushed_index(root))
     generation = layout.current_generation(root) or 0
-    text = f"{generation} {index}\n{' '.join(why.split())}\n{members.hex()}\n"
-    write_durably(Path(root, QUARANTINE_FILE), text.encode())
+    text = f"{generation} {index}\n{' '.join(why.split())}\n{members.hex()}"
+    write_checked(Path(root, QUARANTINE_FILE), text)
     hit("quarantine-written")
 
 
 def read_quarantine(root: str | Path) -> QuarantineFile | None:
     """Returns the active quarantine file and removes an obsolete one. A damaged one is active."""
     try:
-        lines = Path(root, QUARANTINE_FILE).read_text(errors="replace").split("\n")
-    except FileNotFoundError:
-        return None
-    current = layout.current_generation(root) or 0
-    numbers = lines[0].split()
-    if len(lines) < 3 or len(numbers) != 2 or not all(map(str.isdigit, numbers)):
+        text = read_checked(Path(root, QUARANTINE_FILE))
+    except CorruptionError:
+        current = layout.current_generation(root) or 0
         return QuarantineFile(current, 0, "the quarantine file itself is damaged")
-    if int(numbers[0]) != current:
+    if text is None:
+        return None
+    numbers, why, members = text.split("\n")
+    generation, applied = map(int, numbers.split())
+    if generation != (layout.current_generation(root) or 0):
         remove_durably(Path(root, QUARANTINE_FILE))
         return None
-    members = b""
-    with suppress(ValueError):
-        members = bytes.fromhex(lines[2])
-    return QuarantineFile(current, int(numbers[1]), lines[1].strip(), members)
+    return QuarantineFile(generation, applied, why, bytes.fromhex(members))
 
 
 def prepare_repair(root: Path, quarantine_file: QuarantineFile, registry: TableRegistry) -> FileIO:

@@ -1,8 +1,8 @@
 """Finds corrupt data: `Scrubber` continuously in a running node, and `verify` in a stopped one.
 
 LMDB does not detect flipped bits, so records have a CRC, and records that no client reads must be
-checked too. _core/state/fsck lists the checks. User records have no CRC; only `verify` checks their
-consistency (storage/user_records).
+checked too. _core/state/fsck lists the checks. Only `verify` also compares counts across slices,
+and user records with each other (storage/user_records).
 Callers: the applier between batches, `kvnode verify`.
 
 Invariants:
@@ -16,9 +16,11 @@ Invariants:
 
 from __future__ import annotations
 
+import sys
 from collections.abc import Callable, Iterator
 from contextlib import closing
 from dataclasses import dataclass, field
+from functools import partial
 from pathlib import Path
 from typing import NamedTuple
 
@@ -27,15 +29,13 @@ from kvnode._core.storage.lmdb_store import TREE_NAMES, LmdbStore
 from kvnode._core.storage.store import Store
 from kvnode._core.storage.store_txn import (
     TREE_AUTH,
+    TREE_COUNT,
     TREE_HIST,
-    TREE_LEASES,
     TREE_META,
-    TREE_REVS,
-    TREE_STAMPS,
     ReadTxn,
     StoreError,
 )
-from kvnode.base.errors import DiskError
+from kvnode.base.errors import CorruptionError, DiskError
 from kvnode.base.limits import QUOTA_BYTES_DEFAULT, SLICE_RANGE_BYTES
 from kvnode.storage import layout
 from kvnode.storage.files import lock_file
@@ -87,7 +87,7 @@ def _slices(
 ) -> Iterator[Slice]:
     with ReadTxn(store) as txn:
         # No tree has more than half of this.
-        left = 2 * sum(map(txn.entries, (TREE_REVS, TREE_LEASES, TREE_STAMPS)))
+        left = 2 * sum(map(txn.entries, range(TREE_COUNT)))
     while at is not None and left >= 0:
         part = check(at, limit)
         yield part
@@ -95,13 +95,23 @@ def _slices(
 
 
 def _findings(part: Slice) -> list[Finding]:
-    return [Finding(TREE_NAMES[tree].decode() if tree >= 0 else "?", key, text)
-            for tree, key, text in part.findings]
+    return [Finding(TREE_NAMES[tree].decode(), key, text) for tree, key, text in part.findings]
 
 
-def scan(store: Store, totals: Totals) -> Iterator[tuple[list[Finding], int]]:
-    """Checks the whole store and adds to `totals`. Yields (findings, bytes read) per slice."""
+def scan(
+    store: Store, totals: Totals, whole_trees: bool = False
+) -> Iterator[tuple[list[Finding], int]]:
+    """Checks the whole store and adds to `totals`. Yields (findings, bytes read) per slice.
+
+    whole_trees: check the structure of each tree in one slice, which also counts its entries.
+    """
     checker = Checker(store)
+    with ReadTxn(store) as txn:
+        smallest_first = sorted(range(TREE_COUNT), key=txn.entries)
+    bytes_max = sys.maxsize if whole_trees else SLICE_RANGE_BYTES
+    for tree in smallest_first:
+        for part in _slices(store, partial(checker.structure, tree), b"", bytes_max):
+            yield _findings(part), part.records * COUNTED_BYTES
     for part in _slices(store, checker.records, b"", SLICE_RANGE_BYTES):
         totals.records += part.records
         totals.heads += part.heads
@@ -180,8 +190,6 @@ def check_counts(store: LmdbStore, totals: Totals) -> list[Finding]:
         if totals.leased_keys != totals.attached:
             text = f"{totals.leased_keys} keys have a lease, {totals.attached} are attached to one"
             found.append(Finding("lease_keys", b"", text))
-        if txn.entries(TREE_REVS) < totals.records:
-            found.append(Finding("revs", b"", "more records were read than the tree counts"))
         if txn.get(TREE_META, b"applied") is None and totals.records:
             found.append(Finding("meta", b"applied", "applied index is missing"))
     return found
@@ -191,10 +199,12 @@ def verify(root: Path) -> Report:
     """Checks the whole state of a stopped node.
 
     After a crash, the entries since the last flush are only in the log.
-    Errors: InUseError if the node is running, DiskError if there is no state, CorruptionError if
-    the database can't be opened.
+    Errors: InUseError if the node is running, DiskError if there is no state, CorruptionError or
+    StoreError if the database can't be opened.
     """
     generation = layout.current_generation(root)
+    if generation is None and layout.generations(root):
+        raise CorruptionError(f"{root / layout.CURRENT} is missing")
     if generation is None:
         raise DiskError(f"{root}: no generation here: wrong folder, or the node never started")
     folder = layout.folder_of(root, generation)
@@ -210,7 +220,7 @@ def verify(root: Path) -> Report:
 
 
 def _check_store(store: LmdbStore, report: Report) -> None:
-    for findings, _ in scan(store, report.totals):
+    for findings, _ in scan(store, report.totals, whole_trees=True):
         report.findings += findings
     if not report.findings:
         report.findings += check_counts(store, report.totals)

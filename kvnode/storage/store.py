@@ -22,7 +22,8 @@ from io import FileIO
 from pathlib import Path
 
 from kvnode._core.storage.layered_store import LayeredStore
-from kvnode._core.storage.lmdb_store import LmdbStore
+from kvnode._core.storage.lmdb_store import DAMAGED, LmdbStore
+from kvnode._core.storage.store_txn import TREE_META
 from kvnode.base.atomic_file import fsync_dir
 from kvnode.base.clock import random_u64
 from kvnode.base.errors import CorruptionError, DiskError
@@ -38,7 +39,11 @@ from kvnode.storage.worker import Worker
 
 LOCK_WAIT_SECONDS = 2.0
 FLUSH_NICE = 5      # requests go first, but a flush still ends on a busy host
-_RESTORE = f"restore a backup, or {layout.REJOIN}"
+
+
+def is_damage(error: Exception) -> bool:
+    """Returns whether stored data has caused this error, and not a full or failing disk."""
+    return isinstance(error, CorruptionError) or DAMAGED in str(error)
 
 
 def map_bytes(quota_bytes: int) -> int:
@@ -76,8 +81,11 @@ def open_lmdb(
         on_error.callback(store.close)
         with store.begin_read() as txn:
             index, _ = applied_position(txn)
+            # A lost entry would count as never set, and one of them turns authentication on.
+            if len(dict(txn.items(TREE_META))) != txn.entries(TREE_META):
+                raise CorruptionError("the tree meta has lost an entry", str(folder / DATA))
         if index < flushed.index:
-            text = f"the database is at index {index}, but {flushed.index} was flushed: {_RESTORE}"
+            text = f"the database is at index {index}, but {flushed.index} was flushed"
             raise CorruptionError(text, str(folder / DATA))
         on_error.pop_all()
     return store
@@ -86,10 +94,10 @@ def open_lmdb(
 def _check_length(path: Path, flushed: Flushed) -> None:
     """Reading a page after the end of the file would kill the process."""
     if not path.exists():
-        raise CorruptionError(f"the database is missing: {_RESTORE}", str(path))
+        raise CorruptionError("the database is missing", str(path))
     if (size := path.stat().st_size) < flushed.file_bytes:
         text = f"the database is shorter than at its last flush ({flushed.file_bytes} bytes)"
-        raise CorruptionError(f"{text}: {_RESTORE}", str(path), size)
+        raise CorruptionError(text, str(path), size)
 
 
 def lock_writer(root: Path) -> FileIO:
@@ -211,23 +219,17 @@ def open_for_write(
 
 def _prepare(root: Path, quota_bytes: int) -> int:
     """Cleans up interrupted builds and returns the current generation, creating it if needed."""
+    layout.restore_current(root)
     current = current_generation(root)
     folders = {number: folder_of(root, number) for number in layout.generations(root)}
     if current is None:
-        for number, folder in folders.items():
-            saved = read_flushed(folder)
-            if saved is not None and saved.index > 0:
-                raise CorruptionError(
-                    f"CURRENT is missing but generation {number} holds data: write its number "
-                    "into CURRENT if it is the one that was in use",
-                    str(root / CURRENT),
-                )
+        for folder in folders.values():
             layout.remove_folder(folder)
         create_generation(root, 1, quota_bytes)
         layout.set_current(root, 1)
         return 1
     if folders.pop(current, None) is None:
-        text = f"CURRENT names generation {current}, which is missing: restore a backup"
+        text = f"CURRENT names generation {current}, which is missing"
         raise CorruptionError(text, str(root / CURRENT))
     for folder in folders.values():
         fsync_dir(root)    # the last writer may have died before it synced the new CURRENT

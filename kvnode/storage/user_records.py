@@ -1,7 +1,7 @@
 """Checks that the records of users, roles and tokens are consistent, for `kvnode verify`.
 
-_core/auth/records defines their layouts. They have no checksum, so a flipped byte in a name or a
-permission is found only if another record refers to it.
+_core/auth/records defines their layouts. The store finds flipped bits by its checksums, so this
+looks for records that are lost or were written wrongly.
 Caller: storage/scrub.
 """
 

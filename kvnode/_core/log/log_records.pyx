@@ -44,7 +44,7 @@ from kvnode._core.bytes.buf cimport (
 )
 from kvnode._core.bytes.crc cimport kv_crc_init, kv_crc32c
 
-from kvnode.base.errors import CorruptionError
+from kvnode.base.errors import REPLACE_MEMBER, CorruptionError
 from kvnode.base.limits import ENTRY_BYTES_MAX
 
 kv_crc_init()
@@ -69,7 +69,7 @@ REASONS = {
 }
 ADVICE = (
     "a synced log record can't be read back. Stop this node and keep a copy of its data directory. "
-    "Then restore it from a backup, or remove the member and add it again to get the leader's data"
+    f"Then {REPLACE_MEMBER}"
 )
 
 cdef size_t LENGTH_MAX = ENTRY_BYTES_MAX + (1 << 20)

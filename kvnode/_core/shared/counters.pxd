@@ -20,7 +20,7 @@ cdef enum:
     COUNTER_LEASES_RENEWED = 164  # keep-alives that renewed a lease
     COUNTER_LEASES_EXPIRED = 165  # revokes proposed because a lease expired
     COUNTER_QUARANTINE = 176  # 1 while the database awaits replacement; nothing is served
-    COUNTER_OTHERS = 177  # number of other members, according to consensus
+    COUNTER_OTHERS = 177  # number of other voters, according to consensus
     COUNTER_CONSENSUS_LIVENESS = 179  # monotonic microseconds of consensus' last tick
     COUNTER_STORED_MAX = 184  # from the applier, for the groups that gateways propose (state/quota)
     # Each of the next three is a storage/disk_space.Shortage. Gateways obey the highest.

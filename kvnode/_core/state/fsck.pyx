@@ -18,12 +18,18 @@ The checks:
     above the compact revision matches its record.
  8. Every record's author and message are in TREE_STAMPS. Every entry there has a correct CRC, and
     every message has a record.
+ 9. In every tree, the keys rise, a search finds each of them, and the store accepts each entry's
+    checksum (storage/lmdb_store). A tree that fits into one slice has as many entries as it counts.
 
 This module repairs nothing and does not check LMDB's own pages. A page that LMDB cannot parse
 either causes a finding for the whole tree, or crashes the process, which the supervisor counts.
 """
 
+from libc.signal cimport SIGABRT, SIGBUS, SIGFPE, SIGSEGV
 from libc.stdint cimport int64_t, uint8_t, uint32_t, uint64_t
+from libc.string cimport memset
+from posix.signal cimport sigaction, sigaction_t
+from posix.unistd cimport STDERR_FILENO, _exit, write
 
 from kvnode._core.bytes.buf cimport (
     kv_buf, kv_buf_free, kv_load_be32, kv_load_be64, kv_load_u64, kv_slice, kv_slice_cmp,
@@ -40,7 +46,7 @@ from kvnode._core.mvcc.counts cimport (
 )
 from kvnode._core.mvcc.key_index cimport (
     META_TOMBSTONE, SHORT_KEY_MAX, IndexIter, Meta, index_get, iter_close, iter_init, iter_next,
-    meta_kv_bytes,
+    meta_kv_bytes, size_code,
 )
 from kvnode._core.mvcc.records cimport (
     REC_CORRUPT, REC_FAILED, REC_KEY_BYTES, REC_NONE, REC_OK, REC_TOMBSTONE, Record, decode_record,
@@ -57,6 +63,10 @@ cdef enum:
     FINDINGS_MAX = 64         # per slice; a longer list would not help anyone
     KEY_SHOWN_BYTES = 600
     HIST_KEY_BYTES = 20
+    SEARCH_BYTES = 64         # what a search for one key counts as, in a slice's size
+
+# How LMDB ends a process that reads a damaged page.
+CRASH_SIGNALS = (SIGSEGV, SIGBUS, SIGABRT, SIGFPE)
 
 
 cdef class Slice:
@@ -107,7 +117,8 @@ cdef const char *compare_head(const Record *rec, const KeyValue *kv, const Meta 
     if (<uint64_t>kv.create_revision != m.create or <uint64_t>kv.version != m.version
             or <uint64_t>kv.lease != m.lease):
         return b"key tree and record disagree in create revision, version or lease"
-    if m.size_code and meta_kv_bytes(kv.key.n, m) != rec.kv_bytes:
+    if (not dead and m.size_code != size_code(kv.value.n)
+            or m.size_code and meta_kv_bytes(kv.key.n, m) != rec.kv_bytes):
         return b"key tree and record disagree in the value's length"
     return NULL
 
@@ -361,7 +372,9 @@ cdef bint scan_entries(Slice c, kv_slice start, uint64_t count_max) except -1 no
         if c.records >= count_max or c.full:
             pause_at(c, scan.key)
             break
-        if c.tree == TREE_HIST:
+        if c.tree in (TREE_HIST, TREE_LEASE_KEYS) and scan.value.n:
+            note(c, scan.key, b"the entry has a value")
+        elif c.tree == TREE_HIST:
             check_hist(c, scan.key)
         elif c.tree == TREE_LEASES:
             check_lease(c, scan.key, scan.value)
@@ -374,9 +387,65 @@ cdef bint scan_entries(Slice c, kv_slice start, uint64_t count_max) except -1 no
     return scan_close(&scan) == ST_OK
 
 
+# ---- any tree ----------------------------------------------------------------------------------
+
+cdef bint scan_structure(Slice c, kv_slice start, uint64_t bytes_max) except -1 nogil:
+    cdef Scan scan = scan_open(c.ops, c.txn, c.tree, start)
+    cdef kv_slice value, previous = kv_slice(NULL, 0)
+    cdef bint whole = start.n == 0
+    while scan_next(&scan):
+        if previous.n and kv_slice_cmp(previous, scan.key) >= 0:
+            note(c, scan.key, b"the key is out of order")
+        elif c.ops.get(c.txn, c.tree, scan.key, &value) != ST_OK:
+            note(c, scan.key, b"a search does not find the key")
+        if c.size >= bytes_max or c.full:
+            pause_at(c, scan.key)
+            whole = False
+            break
+        previous = scan.key
+        c.records += 1
+        c.size += SEARCH_BYTES + scan.key.n + scan.value.n
+    if scan_close(&scan) != ST_OK:
+        return False
+    if whole and c.records != c.ops.entries(c.txn, c.tree):
+        note(c, start, b"the tree does not have as many entries as it counts")
+    return True
+
+
 # ---- for Python --------------------------------------------------------------------------------
 
 ctypedef bint (*scan_fn)(Slice c, kv_slice start, uint64_t limit) except -1 nogil
+
+
+cdef kv_slice crash_message
+
+
+cdef void on_crash(int number) noexcept nogil:
+    cdef ssize_t _written = write(STDERR_FILENO, crash_message.p, crash_message.n)
+    _exit(1)
+
+
+cdef class ExitOnCrash:
+    """Within this context, CRASH_SIGNALS print `message` and end the process with status 1."""
+
+    cdef bytes message
+    cdef sigaction_t former[4]
+
+    def __cinit__(self, bytes message not None):
+        self.message = message
+
+    def __enter__(self):
+        global crash_message
+        cdef sigaction_t action
+        memset(&action, 0, sizeof(action))
+        action.sa_handler = on_crash
+        crash_message = slice_of(self.message)
+        for i, number in enumerate(CRASH_SIGNALS):
+            sigaction(number, &action, &self.former[i])
+
+    def __exit__(self, *error):
+        for i, number in enumerate(CRASH_SIGNALS):
+            sigaction(number, &self.former[i], NULL)
 
 
 cdef class Checker:
@@ -406,8 +475,11 @@ cdef class Checker:
             kv_buf_free(&c.buf)
         if not readable:
             text = c.ops.last_error(c.ops.env).decode("utf-8", "replace")
-            c.findings.append((-1, b"", f"the store could not be read: {text}"))
+            c.findings.append((tree, b"", f"the store could not be read: {text}"))
         return c
+
+    def structure(self, int tree, bytes start not None, uint64_t bytes_max):
+        return self.run(scan_structure, tree, slice_of(start), bytes_max)
 
     def records(self, bytes start not None, uint64_t bytes_max):
         return self.run(scan_records, TREE_REVS, slice_of(start), bytes_max)

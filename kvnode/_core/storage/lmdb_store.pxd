@@ -28,7 +28,9 @@ cdef extern from "lmdb.h" nogil:
         unsigned int me_numreaders
     ctypedef enum MDB_cursor_op:
         MDB_FIRST
+        MDB_LAST
         MDB_NEXT
+        MDB_PREV
         MDB_SET
         MDB_SET_RANGE
 
@@ -49,6 +51,10 @@ cdef extern from "lmdb.h" nogil:
         MDB_PANIC
         MDB_VERSION_MISMATCH
         MDB_INVALID
+        MDB_INCOMPATIBLE
+        MDB_CURSOR_FULL
+        MDB_PAGE_FULL
+        MDB_BAD_TXN
 
     const char *mdb_strerror(int err) noexcept
     const char *mdb_version(int *major, int *minor, int *patch) noexcept
@@ -67,6 +73,7 @@ cdef extern from "lmdb.h" nogil:
     void mdb_txn_reset(MDB_txn *txn) noexcept
     int mdb_txn_renew(MDB_txn *txn) noexcept
     int mdb_dbi_open(MDB_txn *txn, const char *name, unsigned int flags, MDB_dbi *dbi) noexcept
+    int mdb_dbi_flags(MDB_txn *txn, MDB_dbi dbi, unsigned int *flags) noexcept
     int mdb_stat(MDB_txn *txn, MDB_dbi dbi, MDB_stat *stat) noexcept
     int mdb_get(MDB_txn *txn, MDB_dbi dbi, MDB_val *key, MDB_val *data) noexcept
     int mdb_cursor_open(MDB_txn *txn, MDB_dbi dbi, MDB_cursor **cursor) noexcept
@@ -93,6 +100,7 @@ ctypedef struct lm_cur:
     lm_cur *next            # in the transaction's list of open cursors
     lm_cur *prev
     MDB_cursor *cursor
+    int tree
     kv_slice end
     bint ended
 

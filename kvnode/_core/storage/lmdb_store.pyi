@@ -4,6 +4,7 @@ from typing import Final
 from kvnode._core.storage.store import Store
 from kvnode._core.storage.store_txn import ReadTxn, WriteTxn
 
+DAMAGED: str
 TREE_NAMES: tuple[bytes, ...]
 
 class LmdbStore(Store):

@@ -19,30 +19,42 @@ Invariants
     environment would consider the lock file unused and reset it.
  8. A tree that a later format adds is absent, and reads as empty, until a transaction writes to it.
     So the database keeps its format until the state machine uses a newer one.
+ 9. In the trees of `has_checksums`, each value is stored with a u32 crc32c of its key and itself
+    after it. Every read checks and removes it, so callers never see a damaged entry.
 """
 
 import os
 
 from libc.errno cimport ENOMEM, errno
-from libc.stdint cimport uint8_t, uint64_t
+from libc.stdint cimport uint8_t, uint32_t, uint64_t
 from libc.stdio cimport snprintf
 from libc.stdlib cimport calloc, free
+from libc.string cimport memcpy
 from posix.mman cimport MADV_DONTNEED, madvise
 from posix.unistd cimport fdatasync
 
-from kvnode._core.bytes.buf cimport kv_slice
+from kvnode._core.bytes.buf cimport kv_load_u32, kv_slice, kv_store_u32
+from kvnode._core.bytes.crc cimport kv_crc32c, kv_crc_init
 from kvnode._core.shared.meters cimport Histogram, meter_now_ns
 from kvnode._core.storage.store cimport (
-    ST_FAILED, ST_KEY_MAX, ST_NOTFOUND, ST_OK, is_below, kv_store,
+    ST_FAILED, ST_KEY_MAX, ST_NOTFOUND, ST_OK, TREE_AUTH, TREE_META, TREE_SESSIONS, is_below,
+    kv_store,
 )
 
 from kvnode._core.shared import metrics
 from kvnode._core.storage.store_txn import ReadTxn, StoreError, WriteTxn
 from kvnode.base.errors import CorruptionError
 
+kv_crc_init()
+
 cdef Histogram COMMIT_TIME = metrics.COMMIT_TIME
 
+# The text of an error has these words if the file's content is its cause.
+cdef const char *damaged = b"the database is damaged"
+DAMAGED = damaged.decode()
+
 cdef enum:
+    CRC_BYTES = 4
     IDLE_READS_MAX = 64
     RELEASE_CHUNK_BYTES = 16 << 20
     FIRST_TREES = 11        # those of the first format, which every database has
@@ -61,14 +73,25 @@ _open_databases = set()
 
 # ---- errors ------------------------------------------------------------------------------------
 
+cdef inline bint means_damage(int rc) noexcept nogil:
+    return rc in (MDB_PAGE_NOTFOUND, MDB_CORRUPTED, MDB_VERSION_MISMATCH, MDB_INVALID,
+                  MDB_INCOMPATIBLE, MDB_CURSOR_FULL, MDB_PAGE_FULL)
+
+
 cdef int fail(lm_env *e, int rc, const char *what) noexcept nogil:
     if rc == MDB_MAP_FULL:
         e.map_full = True
+    if means_damage(rc):
+        what = damaged
     snprintf(e.error, sizeof(e.error), b"lmdb: %s: %s", what, mdb_strerror(rc))
     return ST_FAILED
 
 
 cdef int fail_txn(lm_txn *t, int rc, const char *what) noexcept nogil:
+    if rc == MDB_BAD_TXN:
+        if t.failed:
+            return ST_FAILED        # the earlier error is the cause
+        rc = MDB_PAGE_NOTFOUND      # LMDB does not report that when it opens a cursor
     t.failed = True
     return fail(t.env, rc, what)
 
@@ -106,10 +129,12 @@ cdef int open_more(lm_env *e, MDB_txn *txn, int *trees, int wanted,
                    unsigned int flags) noexcept nogil:
     """Opens trees until *trees is `wanted`. Other transactions can use them once `txn` commits."""
     cdef int rc
+    cdef unsigned int stored_flags = 0      # no tree has any; they would change the order of keys
     while trees[0] < wanted:
-        rc = mdb_dbi_open(txn, tree_names[trees[0]], flags, &e.dbi[trees[0]])
-        if rc:
-            return rc
+        rc = (mdb_dbi_open(txn, tree_names[trees[0]], flags, &e.dbi[trees[0]])
+              or mdb_dbi_flags(txn, e.dbi[trees[0]], &stored_flags))
+        if rc or stored_flags:
+            return rc or MDB_INCOMPATIBLE
         trees[0] += 1
     return 0
 
@@ -137,6 +162,58 @@ cdef inline bint misses_a_tree(lm_txn *t) noexcept nogil:
     cdef MDB_stat st
     return (t.trees < TREE_COUNT and mdb_stat(t.txn, MAIN_DBI, &st) == 0
             and st.ms_entries > <size_t>t.trees)
+
+
+# ---- checksums ---------------------------------------------------------------------------------
+
+cdef inline bint has_checksums(int tree) noexcept nogil:
+    """The other trees have CRCs of their own, or are indexes that fsck compares with records."""
+    return tree in (TREE_META, TREE_SESSIONS, TREE_AUTH) or tree >= FIRST_TREES
+
+
+cdef inline uint32_t checksum(MDB_val key, const void *value, size_t n) noexcept nogil:
+    return kv_crc32c(kv_crc32c(0, key.mv_data, key.mv_size), value, n)
+
+
+cdef int strip_checksum(lm_txn *t, int tree, MDB_val key, MDB_val *value) noexcept nogil:
+    """Shortens a stored value by its checksum. Fails if that is wrong."""
+    cdef const uint8_t *p = <const uint8_t *>value.mv_data
+    if value.mv_size >= CRC_BYTES:
+        value.mv_size -= CRC_BYTES
+        if kv_load_u32(p + value.mv_size) == checksum(key, p, value.mv_size):
+            return ST_OK
+    t.failed = True
+    snprintf(t.env.error, sizeof(t.env.error), b"%s: an entry of the tree %s has a wrong CRC",
+             damaged, tree_names[tree])
+    return ST_FAILED
+
+
+cdef int confirm_missing(lm_txn *t, int tree, MDB_val key) noexcept nogil:
+    """Returns ST_NOTFOUND if the entries on both sides of a missing key are intact.
+
+    A binary search that a damaged key has misled ends next to that key.
+    """
+    cdef void *cursor
+    cdef kv_slice k, v
+    if lm_cursor_open(t, tree, &cursor) != ST_OK:
+        return ST_FAILED
+    cdef int status = step(<lm_cur *>cursor, key, MDB_SET_RANGE, &k, &v)
+    if status != ST_FAILED:
+        status = step(<lm_cur *>cursor, key, MDB_PREV if status == ST_OK else MDB_LAST, &k, &v)
+    lm_cursor_close(cursor)
+    return ST_FAILED if status == ST_FAILED else ST_NOTFOUND
+
+
+cdef int put_with_checksum(lm_txn *t, int tree, MDB_val key, kv_slice value) noexcept nogil:
+    cdef MDB_val space = MDB_val(value.n + CRC_BYTES, NULL)
+    cdef uint32_t crc = checksum(key, value.p, value.n)
+    cdef int rc = mdb_cursor_put(t.write_cursor[tree], &key, &space, MDB_RESERVE)
+    if rc:
+        return fail_txn(t, rc, b"put")
+    if value.n:
+        memcpy(space.mv_data, value.p, value.n)
+    kv_store_u32(<uint8_t *>space.mv_data + value.n, crc)
+    return ST_OK
 
 
 # ---- transactions ------------------------------------------------------------------------------
@@ -287,9 +364,11 @@ cdef int lm_get(void *txn, int tree, kv_slice key, kv_slice *val) noexcept nogil
         return ST_NOTFOUND
     rc = mdb_get(t.txn, t.env.dbi[tree], &k, &v)
     if rc == MDB_NOTFOUND:
-        return ST_NOTFOUND
+        return confirm_missing(t, tree, k) if has_checksums(tree) else ST_NOTFOUND
     if rc:
         return fail_txn(t, rc, b"get")
+    if has_checksums(tree) and strip_checksum(t, tree, k, &v) != ST_OK:
+        return ST_FAILED
     val[0] = to_slice(v)
     return ST_OK
 
@@ -315,6 +394,8 @@ cdef int lm_put(void *txn, int tree, kv_slice key, kv_slice val) noexcept nogil:
     cdef MDB_val v = to_val(val)
     if prepare_write(t, tree, key.n) != ST_OK:
         return ST_FAILED
+    if has_checksums(tree):
+        return put_with_checksum(t, tree, k, val)
     return status_of(t, mdb_cursor_put(t.write_cursor[tree], &k, &v, 0), b"put")
 
 
@@ -322,6 +403,8 @@ cdef int lm_append(void *txn, int tree, kv_slice key, size_t n, uint8_t **dst) n
     cdef lm_txn *t = <lm_txn *>txn
     cdef MDB_val k = to_val(key)
     cdef MDB_val v = MDB_val(n, NULL)
+    if has_checksums(tree):
+        return misuse(t, b"append to a tree with checksums")
     if prepare_write(t, tree, key.n) != ST_OK:
         return ST_FAILED
     cdef int rc = mdb_cursor_put(t.write_cursor[tree], &k, &v, MDB_APPEND | MDB_RESERVE)
@@ -361,6 +444,7 @@ cdef int lm_cursor_open(void *txn, int tree, void **cur) noexcept nogil:
         free(c)
         return fail_txn(t, rc, b"open cursor")
     c.txn = t
+    c.tree = tree
     c.next = t.cursors
     if c.next != NULL:
         c.next.prev = c
@@ -385,6 +469,8 @@ cdef void lm_cursor_close(void *cur) noexcept nogil:
 cdef int step(lm_cur *c, MDB_val key, MDB_cursor_op op, kv_slice *k, kv_slice *v) noexcept nogil:
     cdef MDB_val val
     cdef int rc = mdb_cursor_get(c.cursor, &key, &val, op) if c.cursor != NULL else MDB_NOTFOUND
+    if rc == 0 and has_checksums(c.tree) and strip_checksum(c.txn, c.tree, key, &val) != ST_OK:
+        return ST_FAILED
     c.ended = rc == MDB_NOTFOUND or (rc == 0 and not is_below(to_slice(key), c.end))
     if rc or c.ended:
         return ST_NOTFOUND if c.ended else fail_txn(c.txn, rc, b"cursor")
@@ -503,7 +589,7 @@ cdef class LmdbStore(Store):
         if rc == 0:
             return 0
         text = mdb_strerror(rc).decode("utf-8", "replace")
-        if rc in (MDB_PAGE_NOTFOUND, MDB_CORRUPTED, MDB_PANIC, MDB_VERSION_MISMATCH, MDB_INVALID):
+        if means_damage(rc) or rc == MDB_PANIC:
             raise CorruptionError(f"lmdb: {what}: {text}", self.path)
         raise StoreError(f"{self.path}: lmdb: {what}: {text}")
 

@@ -8,7 +8,7 @@ Let X be the end of the last good record of the last segment.
  1. Damage in any earlier segment is corruption, because a segment is fully synced before the next
     one gets its name.
  2. If an intact header after X records a durable offset above X, the bytes at X were once synced.
-    That is corruption.
+    That is corruption. So is a file without a mark that is shorter than when it was synced.
  3. If the log ends below `known_durable_index`, or starts after the data in the database,
     acknowledged entries are missing. That is corruption.
  4. Otherwise nothing shows that the bytes at X were synced, so they are a torn tail. Every intact
@@ -92,6 +92,11 @@ def list_segments(disk: Disk, folder: str) -> list[Segment]:
         if b.number != a.number + 1:
             raise _corrupt(f"the segments between {a.number} and {b.number} are missing", b.path)
     return found
+
+
+def index_before_log(disk: Disk, folder: str) -> int:
+    """Return the index after which the log begins, for callers that have no database to ask."""
+    return next((segment.first - 1 for segment in list_segments(disk, folder)), 0)
 
 
 def log_owner(disk: Disk, folder: str) -> tuple[int, int]:
@@ -203,6 +208,8 @@ def _replay(disk: Disk, segments: list[Segment], heads: list[Head]) -> Scan:
         if following is None:
             if scan.reason != CLOSED and scan.reason not in log_records.TORN_REASONS:
                 raise _corrupt(problem, segment.path, scan.end)
+            if scan.reason != CLOSED and scan.durable_offset and len(data) < head.segment_bytes:
+                raise _corrupt("the segment's file was truncated", segment.path, len(data))
             scan.unproven = data[scan.durable_offset : scan.end].tobytes()
             scan.zero_end = _check_never_synced(segment, data, scan.end, problem)
         elif (scan.end, scan.crc) != (following.previous_end, following.previous_crc):   # rule 1

@@ -91,6 +91,7 @@ class Head(NamedTuple):
     next_index: int
     last_term: int
     state: LogState
+    segment_bytes: int
 
 
 def parse_name(folder: str, name: str) -> Segment | None:
@@ -124,7 +125,7 @@ def encode_head(segment: Segment, state: LogState, previous_end: int, segment_by
 def decode_head(data: bytes, next_index: int, last_term: int, previous_crc: int) -> Head:
     if len(data) < HEAD.size:
         raise DecodeError("segment head is too short")
-    (number, cluster, member, term, vote, commit, s_index, s_term, c_index, end, _, salt,
+    (number, cluster, member, term, vote, commit, s_index, s_term, c_index, end, size, salt,
      version, c_len, g_len) = HEAD.unpack_from(data)  # fmt: skip
     if version != VERSION:
         raise DecodeError(
@@ -134,7 +135,7 @@ def decode_head(data: bytes, next_index: int, last_term: int, previous_crc: int)
     state = LogState(
         cluster, member, term, vote, commit, configuration, c_index, s_index, s_term, generation
     )
-    return Head(number, salt, end, previous_crc, next_index, last_term, state)
+    return Head(number, salt, end, previous_crc, next_index, last_term, state, size)
 
 
 def encode_snapshot(

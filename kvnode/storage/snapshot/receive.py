@@ -93,8 +93,7 @@ class IncomingFolder:
             os.posix_fallocate(self._fd, 0, self.name.size)
 
     def _save_progress(self, received: int) -> None:
-        text = f"{self.name.file} {self.name.size} {received}\n"
-        files.write_durably(self.path / RECEIVED, text.encode())
+        files.write_checked(self.path / RECEIVED, f"{self.name.file} {self.name.size} {received}")
         self._durable = received
 
     def write(self, offset: int, data: bytes | memoryview) -> None:

@@ -23,6 +23,7 @@ from kvnode.base.system_calls import memfd_create
 from kvnode.net import frames, peer_frames
 from kvnode.server.applier.outside import Outside
 from kvnode.server.applier.quarantine import check
+from kvnode.server.identity import Identity
 from kvnode.server.process import EXIT_AGAIN, Layout, Start
 from kvnode.server.supervisor import Child, Supervisor
 from kvnode.storage.files import DiskFullError
@@ -205,6 +206,7 @@ def test_supervisor_leaves_the_quarantine_file_to_the_applier_if_the_disk_is_ful
     node = object.__new__(Supervisor)
     node.layout, node.children = start.layout, []
     node.counters = SharedCounters(start.layout.counters)
+    node.identity = Identity("n1", 1, 1, ())
     node.counters.set(OTHERS, 2)
     assert node._quarantine(Child("gateway"))
     assert node.counters.get(QUARANTINE)

@@ -185,7 +185,9 @@ def test_a_pass_ends_although_writes_outrun_it(monkeypatch: pytest.MonkeyPatch) 
     store = MemStore()
     writer = Writer(store)
     scrubber = Scrubber(store, 1 << 30, 0.0)
-    for step in range(300):
+    for step in range(10_000):
+        if scrubber.passes:
+            break
         writer.write((b"a", b"1"), (b"b", b"2"))
         writer.commit()
         assert scrubber.slice(step) == []

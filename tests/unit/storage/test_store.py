@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import random
+import shutil
 import stat
 from pathlib import Path
 
@@ -144,10 +145,15 @@ def test_interrupted_first_start_is_redone(tmp_path: Path) -> None:
     opened.close()
 
 
-def test_missing_current_file_is_corruption(tmp_path: Path) -> None:
+def test_a_missing_current_file_is_restored_but_never_guessed(tmp_path: Path) -> None:
     opened = open_for_write(tmp_path)
     apply(opened, 1)
     opened.close_clean()
+    (tmp_path / "CURRENT").unlink()
+    opened = open_for_write(tmp_path)
+    assert opened.flusher.index == 1
+    opened.close()
+    shutil.copytree(opened.folder, tmp_path / "00000002")
     (tmp_path / "CURRENT").unlink()
     with pytest.raises(CorruptionError, match="CURRENT is missing"):
         open_for_write(tmp_path)
@@ -193,20 +199,20 @@ def test_other_storage_formats_are_refused(tmp_path: Path) -> None:
     opened = open_for_write(tmp_path)
     path = opened.folder / "flushed"
     opened.close()
-    newer = b"KVNFLUSH\x05\0\0\0 and anything"
+    newer = b"KVNFLUSH\x06\0\0\0 and anything"
     path.write_bytes(newer + crc32c(newer).to_bytes(4, "little"))
-    with pytest.raises(NewerFormatError, match="has format 5, this kvnode reads formats up to 4"):
+    with pytest.raises(NewerFormatError, match="has format 6, this kvnode reads formats up to 5"):
         open_for_write(tmp_path)
     older = b"KVNFLUSH\x03\0\0\0" + bytes(24)
     path.write_bytes(older + crc32c(older).to_bytes(4, "little"))
-    with pytest.raises(ConfigError, match="has format 3, this kvnode reads only format 4"):
+    with pytest.raises(ConfigError, match="has format 3, this kvnode reads only format 5"):
         open_for_write(tmp_path)
 
 
 def test_flushed_file_golden() -> None:
     saved = Flushed(300, 2, 65536)
     assert saved.encode()[:-4] == bytes.fromhex(
-        "4b564e464c555348 04000000 2c01000000000000 0200000000000000 0000010000000000")
+        "4b564e464c555348 05000000 2c01000000000000 0200000000000000 0000010000000000")
     assert Flushed.decode(saved.encode()) == saved
 
 

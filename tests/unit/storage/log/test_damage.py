@@ -59,7 +59,6 @@ def test_torn_at_every_byte_of_the_last_record() -> None:
     for at in range(start, end):
         for torn in (
             whole[:at] + bytes(len(whole) - at),
-            whole[:at],
             whole[:at] + bytes([whole[at] ^ 0x40]) + whole[at + 1 :],
             whole[:start] + bytes(at - start) + whole[at:],
         ):
