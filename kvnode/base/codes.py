@@ -262,7 +262,7 @@ class Code(IntEnum):
     MESSAGE_TOO_LONG = 71, Grpc.INVALID_ARGUMENT, (
         "kvnode: the message is longer than 1,024 bytes: shorten it")
     NOT_UPGRADED = 72, Grpc.FAILED_PRECONDITION, (
-        "kvnode: the upgrade can't be finished until every member runs the new version")
+        "kvnode: the upgrade can't be finished until every member is ready for the new version")
 
 
 STATUS = {code: code.status for code in Code}

@@ -4,9 +4,10 @@ from __future__ import annotations
 
 import sys
 import time
+from contextlib import suppress
 from pathlib import Path
 
-from kvnode.base.errors import CorruptionError, KvnodeError
+from kvnode.base.errors import CorruptionError, DiskError, KvnodeError
 from kvnode.cli.cluster_view import human_bytes
 from kvnode.cli.endpoint import CLUSTER, all_endpoints
 from kvnode.cli.fault import EXIT_ARGS, EXIT_ERROR, Fault, hint_for
@@ -57,7 +58,7 @@ def _defrag_stopped(data_dir: str) -> int:
 
 @command("DATA-DIR")
 def verify(args: Args) -> int:
-    """Checks the log and the storage of a stopped node. Exits with 1 if either is damaged.
+    """Checks the log, the storage and the small files of a stopped node. Exits with 1 on damage.
 
     After a crash, the storage is at its last flush, and the log has the entries after that.
     """
@@ -66,16 +67,31 @@ def verify(args: Args) -> int:
     folder = _wal_folder(root)
     if not state.is_dir():
         raise Fault(f"{state} is missing: is {root} a kvnode data directory?", EXIT_ARGS)
-    intact = _verify_state(state)
-    return 0 if _verify_wal(folder) and intact else EXIT_ERROR
+    intact = _verify_small_files(root), _verify_state(state), _verify_wal(folder)
+    return 0 if all(intact) else EXIT_ERROR
+
+
+def _verify_small_files(root: Path) -> bool:
+    from kvnode.server.damage import small_file_findings
+    from kvnode.server.process import Layout
+
+    findings = list(small_file_findings(Layout(str(root), "")))
+    for finding in findings:
+        report(f"files: damaged: {finding}")
+    return not findings
 
 
 def _verify_state(state: Path) -> bool:
+    from kvnode._core.state.fsck import ExitOnCrash
     from kvnode.storage.scrub import verify as verify_state
+    from kvnode.storage.store import is_damage
 
     try:
-        result = verify_state(state)
-    except CorruptionError as error:
+        with ExitOnCrash(b"state: damaged: reading the database crashes\n"):
+            result = verify_state(state)
+    except DiskError as error:
+        if not is_damage(error):
+            raise
         report(f"state: damaged: {error}")
         return False
     if not result.ok:
@@ -104,19 +120,18 @@ def _verify_wal(folder: Path) -> bool:
 def _flushed(folder: Path) -> int:
     """Returns the index of the database's last flush. The log needs no entries up to that index.
 
-    If there is no database next to the log, as with --wal-dir, the log's own start is trusted.
+    If no intact database is next to the log, as with --wal-dir, the log's own start is trusted.
     """
-    from kvnode.storage.log.recover import list_segments
+    from kvnode.storage.layout import current_generation, folder_of, require_flushed
+    from kvnode.storage.log.recover import index_before_log
     from kvnode.storage.real_disk import RealDisk
-    from kvnode.storage.store import flushed_index
 
     state = folder.parent / "state"
-    try:
-        if not state.is_dir():
-            return next((s.first - 1 for s in list_segments(RealDisk(), str(folder))), 0)
-        return flushed_index(state)
-    except (CorruptionError, OSError):
-        return 0
+    with suppress(CorruptionError, OSError):
+        return require_flushed(folder_of(state, current_generation(state) or 0)).index
+    with suppress(CorruptionError, OSError):
+        return index_before_log(RealDisk(), str(folder))
+    return 0
 
 
 @command("DIR", SIMPLE_OR_JSON)

@@ -14,7 +14,7 @@ from kvnode.cli.printing import report, write_line
 @command(
     "DATA-DIR...",
     switch("yes y", "Do not ask for confirmation"),
-    switch("force", "Recover even if the given members form a quorum"),
+    switch("force", "Recover even if the given members form a quorum, or are fenced as old copies"),
     Flag("founding-configmap", "Record the removed members in this Kubernetes ConfigMap, so that "
          "they don't serve", metavar="NAME"),
 )
@@ -34,7 +34,7 @@ def recover(args: Args) -> None:
     usable = []
     for path in args.positional:
         try:
-            usable.append(quorum_recovery.read_survivor(path))
+            usable.append(quorum_recovery.read_survivor(path, args.force))
         except KvnodeError as error:
             report(f"{path}: not usable: {error}")
     if not usable:
@@ -62,8 +62,9 @@ def recover(args: Args) -> None:
             f"of term {s.last_term}, known committed {s.commit}: {fate}"
         )
     for s in old:
-        write_line(f"{s.path} is an older copy: it may lack writes that member {s.member:x} has "
-                   "acknowledged, so that member counts as absent.")
+        verb = "was fenced as" if s.fenced else "is"
+        write_line(f"{s.path} {verb} an older copy: it may lack writes that member {s.member:x} "
+                   "has acknowledged, so that member counts as absent.")
     absent = [f"{member:x}" for member in voters if member not in here]
     write_line(f"\nAbsent: {len(absent)} of {len(voters)} voters ({', '.join(absent) or 'none'}).")
     write_line("Lost: no acknowledged write, because these members are a quorum." if is_quorum else

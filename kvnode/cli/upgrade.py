@@ -39,7 +39,8 @@ def status(args: Args) -> None:
 def finish(args: Args) -> None:
     """Puts the newest format in force. After that, no member can go back to the old version.
 
-    It is refused unless every member is up and runs the new version. Repeating it is harmless.
+    It is refused unless every member is up, runs the new version, and has rehearsed the migration
+    of its data. Repeating it is harmless.
     """
     out = output(args, "table", "fields")
     with connect(args, timeout=FINISH_SECONDS) as client:

@@ -41,6 +41,9 @@ payload's type. G is a gateway, C consensus and A the applier.
     STATE_HASHES    A->C   StateHashes
     DAMAGED         A->C   text that describes corruption in the applier's data
     QUARANTINE      C->A   text that explains why the applier's data must be replaced
+
+    REHEARSE        C->A   Rehearsal (net/peer_frames)
+    REHEARSED       A->C   the same Rehearsal, with its result
 """
 
 from __future__ import annotations
@@ -93,6 +96,8 @@ class Frame(IntEnum):
     STATE_HASHES = 50
     DAMAGED = 51
     QUARANTINE = 52
+    REHEARSE = 60
+    REHEARSED = 61
 
 
 class Role(IntEnum):

@@ -27,6 +27,8 @@ Payloads:
     OLD_VERSION      text. The receiver can't read the format in force.
     RECORD_FORMAT    RecordFormat, from the leader (server/consensus/upgrade)
     FORMAT_RECORDED  the same RecordFormat, in response
+    REHEARSE         Rehearsal, from the leader
+    REHEARSED        the same Rehearsal, with its result
 """
 
 from __future__ import annotations
@@ -73,6 +75,8 @@ class PeerFrame(IntEnum):
     OLD_VERSION = 35
     RECORD_FORMAT = 36
     FORMAT_RECORDED = 37
+    REHEARSE = 38
+    REHEARSED = 39
 
 
 class ChunkState(IntEnum):
@@ -137,6 +141,15 @@ class RecordFormat(Payload, layout="QQB"):
     term: int
     round: int          # with the term, it identifies the request
     format: int
+
+
+class Rehearsal(Payload, layout="QQB*"):
+    """Asks a member to try the migrations up to a format. The numbers are as in RecordFormat."""
+
+    term: int
+    round: int
+    format: int
+    failure: bytes = b""    # in the response: text that says why they fail, if they do
 
 
 class Chunk(Payload, layout="QQQQQQI*"):

@@ -38,7 +38,6 @@ from pathlib import Path
 from typing import TypeVar
 
 from kvnode.base import failpoint
-from kvnode.base.atomic_file import atomic_file
 from kvnode.base.clock import random_u64
 from kvnode.base.codes import STATUS, Code
 from kvnode.base.config import Config
@@ -63,7 +62,7 @@ from kvnode.server.identity import (
     relay_for,
 )
 from kvnode.server.process import Founder, Layout
-from kvnode.storage.files import remove_durably, write_durably
+from kvnode.storage.files import read_checked, remove_durably, write_checked
 
 log = logging.getLogger("supervisor")
 
@@ -133,7 +132,7 @@ def check_may_serve(config: Config, layout: Layout, identity: Identity) -> None:
         if not (why := _refusal_by_record(config.founding_configmap, identity)):
             remove_durably(refused)
         elif not refused.exists():
-            write_durably(refused, why.encode())
+            write_checked(refused, why)
     except PeerError as error:
         log.warning(str(error))
     others = [view for view in _other_members(config, layout) if view.cluster != cluster]
@@ -143,8 +142,8 @@ def check_may_serve(config: Config, layout: Layout, identity: Identity) -> None:
                     PeerFrame.CLUSTER, PAUSE_SECONDS, PeerEndpoints(layout.run))
     if refused.exists():
         raise NotYetError(
-            f"{refused.read_text()}. Delete this member's volume, and it joins again. To keep its "
-            "data instead, see docs/deploy.md#a-forgotten-claim")
+            f"{read_checked(refused)}. Delete this member's volume, and it joins again. To keep "
+            "its data instead, see docs/deploy.md#a-forgotten-claim")
     if others:
         raise NotYetError(f"cluster ID mismatch: {others[0].url} serves cluster "
                           f"{others[0].cluster:x}. Stop that member, and delete its volume")
@@ -194,10 +193,10 @@ def _directory_id_path(layout: Layout) -> Path:
 def _directory_id(layout: Layout) -> str:
     """Returns the random ID that a directory has until it gets an identity. It is durable."""
     path = _directory_id_path(layout)
-    if not path.exists():
-        with atomic_file(path) as file:
-            file.write(secrets.token_hex(16).encode())
-    return path.read_text()
+    if (directory_id := read_checked(path)) is None:
+        directory_id = secrets.token_hex(16)
+        write_checked(path, directory_id)
+    return directory_id
 
 
 # --- joining --------------------------------------------------------------------------------------

@@ -22,10 +22,10 @@ import os
 from glob import glob
 from pathlib import Path
 
-from kvnode.base.errors import ConfigError, DiskError
+from kvnode.base.errors import REPLACE_MEMBER, ConfigError, DiskError
 from kvnode.base.versions import FORMAT_FIRST, require_readable
 from kvnode.server.process import Layout
-from kvnode.storage.files import read_numbers, write_durably
+from kvnode.storage.files import read_numbers, write_checked
 from kvnode.storage.log.log import Log
 from kvnode.storage.log.recover import log_owner
 from kvnode.storage.real_disk import RealDisk
@@ -120,7 +120,7 @@ def recorded_format(layout: Layout) -> int:
 def record_format(layout: Layout, format: int) -> None:
     """Sets what `recorded_format` returns. Durability: on return. Errors: DiskError, OSError."""
     if format != recorded_format(layout):
-        write_durably(Path(layout.member, "format"), b"%d\n" % format)
+        write_checked(Path(layout.member, "format"), str(format))
 
 
 def refuse_newer_format(layout: Layout) -> None:
@@ -159,10 +159,8 @@ def place_log(layout: Layout, wal_dir: str, owner: tuple[int, int] | None) -> No
             f"or move its files to {there} first"
         )
     if owner is None and Log.exists(disk, there):
-        raise DiskError(
-            f"{layout.identity} is missing but {there} has a log: restore that file from a "
-            "backup, or start with an empty --data-dir and --wal-dir"
-        )
+        raise DiskError(f"{layout.identity} is missing but {there} has a log: check --data-dir and "
+                        f"--wal-dir, or {REPLACE_MEMBER}")
     if there == here:
         claim_folder(here, "wal-dir")
         return

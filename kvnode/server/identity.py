@@ -31,9 +31,17 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 from kvnode import __version__
+from kvnode._core.bytes.crc32c import crc32c
 from kvnode.base.atomic_file import atomic_file, fsync_dir
 from kvnode.base.config import Config
-from kvnode.base.errors import CallerError, ConfigError, DecodeError, DiskError
+from kvnode.base.errors import (
+    REPLACE_MEMBER,
+    CallerError,
+    ConfigError,
+    CorruptionError,
+    DecodeError,
+    DiskError,
+)
 from kvnode.base.limits import MEMBERS_MAX
 from kvnode.base.ports import SCHEMES, has_tls, parse_url
 from kvnode.base.versions import require_readable
@@ -44,11 +52,11 @@ from kvnode.server.data_directory import place_log, record_format
 from kvnode.server.discovery import hash_id, member_id, members_of
 from kvnode.server.process import Founder, Layout
 from kvnode.state.members import MemberTable
-from kvnode.storage.files import read_numbers, write_durably
+from kvnode.storage.files import read_checked, write_checked
 
 log = logging.getLogger("supervisor")
 
-FORMAT = 2
+FORMAT = 3
 JOIN_SECONDS = 10.0
 RETRY_SECONDS = 0.2
 CONNECT_SECONDS = 2.0    # a member that accepts no connection in this time is skipped
@@ -179,8 +187,8 @@ def _refuse_if_started(
 ) -> None:
     """Raises ConfigError if the member has run before, which was with another directory."""
     refused = Path(layout.member, "refused-member")
-    if read_numbers(refused) == [member] or any(has_started(table, member) for table in tables):
-        write_durably(refused, b"%d\n" % member)
+    if read_checked(refused) == str(member) or any(has_started(table, member) for table in tables):
+        write_checked(refused, str(member))
         name, urls = config.name, ",".join(config.initial_advertise_peer_urls)
         raise ConfigError(
             f"member {member:x} has already been bootstrapped, but {config.data_dir} is empty, so "
@@ -266,9 +274,10 @@ def read_identity_file(layout: Layout) -> dict[str, Any]:
     try:
         raw: dict[str, Any] = json.loads(Path(layout.identity).read_text())
         version, format = raw["version"], raw["format"]
+        if (format == FORMAT or "crc32c" in raw) and raw.pop("crc32c") != _checksum(raw):
+            raise ValueError("wrong checksum")
     except (ValueError, KeyError, TypeError) as error:
-        raise DiskError(
-            f"{layout.identity} is damaged ({error}): restore it from a backup") from None
+        raise CorruptionError(f"{layout.identity} is damaged ({error}): {REPLACE_MEMBER}") from None
     if format != FORMAT:
         raise DiskError(f"{layout.data} was written by kvnode {version} (format {format}), this is "
                         f"{__version__} (format {FORMAT}): use that version")
@@ -294,7 +303,7 @@ def read_identity(config: Config, raw: dict[str, Any]) -> Identity:
 
 def write_identity(layout: Layout, identity: Identity) -> None:
     """Stores the identity. Durability: the file and its directory are synced on return."""
-    replace_json(layout.identity, {
+    write_identity_file(layout, {
         "format": FORMAT,
         "version": __version__,
         "name": identity.name,
@@ -306,9 +315,21 @@ def write_identity(layout: Layout, identity: Identity) -> None:
     })
 
 
-def fence(layout: Layout, why: str) -> None:
-    """Makes every later start of this directory fail with this reason. Durability: on return."""
-    replace_json(layout.identity, read_identity_file(layout) | {"fenced": why})
+def fence(layout: Layout, why: str, old_copy: bool = False) -> None:
+    """Makes every later start of this directory fail with this reason. Durability: on return.
+
+    `recover --force` may lift the fence of an `old_copy`, by an empty reason.
+    """
+    write_identity_file(layout, read_identity_file(layout) | {"fenced": why, "old_copy": old_copy})
+
+
+def write_identity_file(layout: Layout, raw: dict[str, Any]) -> None:
+    """Stores the fields of identity.json with their checksum. Durability: on return."""
+    replace_json(layout.identity, raw | {"crc32c": _checksum(raw)})
+
+
+def _checksum(raw: dict[str, Any]) -> int:
+    return crc32c(json.dumps(raw).encode())
 
 
 def replace_json(path: str, value: object) -> None:

@@ -10,6 +10,7 @@ private memtable that is never flushed.
 from __future__ import annotations
 
 import hashlib
+import logging
 from contextlib import closing
 from pathlib import Path
 
@@ -28,10 +29,12 @@ from kvnode.raft.types import ENTRY_CONFIGURATION
 from kvnode.server.process import Layout
 from kvnode.server.quorum_recovery import entries_after, stopped_log
 from kvnode.state.members import MemberTable
-from kvnode.state.migrations import migrations_between
+from kvnode.state.migrations import MigrationError, migrations_between
 from kvnode.storage.log.log import Log
 from kvnode.storage.store import open_database
 from kvnode.storage.table_registry import TableRegistry
+
+log = logging.getLogger("snapshot")
 
 TABLE_BYTES = 8192 * MIB    # of address space; only the changes after the last flush take memory
 
@@ -58,7 +61,10 @@ def save_stopped(data_dir: str, path: Path) -> int:
 
 
 def apply_log(store: LayeredStore, wal: Log) -> Machine:
-    """Applies the entries that the database lacks, and returns the machine after them."""
+    """Applies the entries that the database lacks, and returns the machine after them.
+
+    It stops before a migration that fails. This member has applied nothing after that.
+    """
     machine = Machine(store, wal.state.member_id, wal.state.cluster_id)
     if machine.applied_index < wal.state.snapshot_index or not wal.last_index:
         raise CallerError("this member was stopped while it received the cluster's data: use "
@@ -69,7 +75,12 @@ def apply_log(store: LayeredStore, wal: Log) -> Machine:
         entry = ENTRY.pack(index, term, kind, len(data)) + data
         if kind == ENTRY_CONFIGURATION:
             old, table = table, table.apply(decode_change(data))
-            machine.apply(entry, False, table.encode(), {index: migrations_between(old, table)})
+            try:
+                machine.apply(entry, False, table.encode(), {index: migrations_between(old, table)})
+            except MigrationError as error:
+                log.warning(f"{error}. The snapshot ends before it, and has format "
+                            f"{old.format_in_force}: restore it with the old version")
+                return Machine(store, wal.state.member_id, wal.state.cluster_id)
         else:
             machine.apply(entry, respond=False)
     return machine

@@ -19,6 +19,7 @@ from __future__ import annotations
 import os
 from collections.abc import Iterable, Iterator
 from contextlib import ExitStack, closing, contextmanager, suppress
+from pathlib import Path
 from typing import NamedTuple
 
 from kvnode.base.errors import CallerError
@@ -42,6 +43,7 @@ from kvnode.server.consensus.starts import StartFiles
 from kvnode.server.data_directory import lock_log, log_folder, open_data_dir, refuse_etcd_dir
 from kvnode.server.identity import fence, read_identity_file
 from kvnode.server.process import Layout
+from kvnode.storage.layout import restore_current
 from kvnode.storage.log.log import Log
 from kvnode.storage.quarantine import QUARANTINE_FILE, read_quarantine
 from kvnode.storage.real_disk import RealDisk
@@ -87,9 +89,13 @@ class Survivor(NamedTuple):
     voters: tuple[int, ...]
     starts: bytes
     known_starts: dict[int, int]
+    fenced: str
+    """Why it was fenced as an old copy, if it was."""
 
     def is_old_copy(self, others: Iterable[Survivor]) -> bool:
-        """Returns whether one of the others knows of a start that this directory lacks."""
+        """Returns whether it was fenced as one, or lacks a start that one of the others knows."""
+        if self.fenced:
+            return True
         own = Started(incarnation_after(self.starts), False, self.starts)
         return not all(own.includes(other.known_starts.get(self.member, 0)) for other in others)
 
@@ -105,6 +111,7 @@ def stopped_log(path: str) -> Iterator[Log]:
     with ExitStack() as stack:
         stack.callback(os.close, open_data_dir(path))
         stack.callback(os.close, lock_log(layout))
+        restore_current(Path(layout.state))
         if quarantine_file := read_quarantine(layout.state):
             raise CallerError(f"{path} is in quarantine ({quarantine_file.why}): use another "
                               f"member, or delete {layout.state}/{QUARANTINE_FILE} if you "
@@ -133,15 +140,20 @@ def _last_configuration(wal: Log) -> Configuration:
     return configuration
 
 
-def read_survivor(path: str) -> Survivor:
-    """Reads a stopped member's directory. Errors: KvnodeError if it can't be used."""
+def read_survivor(path: str, force: bool = False) -> Survivor:
+    """Reads a stopped member's directory. With `force`, it may be fenced as an old copy.
+
+    Errors: KvnodeError if it can't be used.
+    """
     try:
         with stopped_log(path) as wal:
             layout = Layout(path, "")
             raw = read_identity_file(layout)
             name, member, cluster = raw["name"], int(raw["member"], 16), int(raw["cluster"], 16)
-            if raw.get("fenced"):
-                raise CallerError(f"it is fenced: {raw['fenced']}; {_USE_SNAPSHOT}")
+            fenced = raw.get("fenced", "")
+            if fenced and not (force and raw["old_copy"]):
+                remedy = "to use it all the same, add --force" if raw["old_copy"] else _USE_SNAPSHOT
+                raise CallerError(f"it is fenced: {fenced}; {remedy}")
             if member not in _last_configuration(wal).members():
                 raise CallerError(f"member {member:x} was removed from its cluster, or had not "
                                   f"finished joining it; {_USE_SNAPSHOT}")
@@ -149,7 +161,7 @@ def read_survivor(path: str) -> Survivor:
             voters = decode_configuration(wal.state.configuration).voters
             return Survivor(
                 path, name, member, cluster, last_term, wal.last_index, wal.state.commit, voters,
-                bytes.fromhex(raw["starts"]), StartFiles(layout).load())
+                bytes.fromhex(raw["starts"]), StartFiles(layout).load(), fenced)
     except (OSError, KeyError, ValueError) as error:
         raise CallerError(f"it is not a member's data directory ({error})") from None
 
@@ -164,4 +176,7 @@ def recover(best: Survivor, others: Iterable[Survivor]) -> int:
     with stopped_log(best.path) as wal:
         for other in others:
             fence(Layout(os.path.abspath(other.path), ""), why)
-        return become_sole_member(wal, best.member)
+        index = become_sole_member(wal, best.member)
+        if best.fenced:     # Only now, because its votes can no longer harm the old cluster.
+            fence(Layout(os.path.abspath(best.path), ""), "")
+        return index

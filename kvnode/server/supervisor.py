@@ -45,14 +45,15 @@ from math import inf
 import setproctitle
 
 from kvnode._core.shared import meters, metrics
-from kvnode._core.shared.counters import APPLIED, OTHERS, QUARANTINE, SharedCounters
+from kvnode._core.shared.counters import APPLIED, QUARANTINE, SharedCounters
+from kvnode._core.state.fsck import CRASH_SIGNALS
 from kvnode.base import failpoint
 from kvnode.base.backoff import Backoff
 from kvnode.base.clock import random_fraction
 from kvnode.base.config import Config
 from kvnode.base.config_loading import without_secrets
 from kvnode.base.curve_keys import read_keys
-from kvnode.base.errors import CallerError, ConfigError, DiskError
+from kvnode.base.errors import REPLACE_MEMBER, CallerError, ConfigError, DiskError
 from kvnode.base.ports import has_tls, parse_url
 from kvnode.base.system_calls import memfd_create
 from kvnode.net.link import private_folder
@@ -62,6 +63,7 @@ from kvnode.net.peer_frames import incarnation_after
 from kvnode.net.router import check_libzmq
 from kvnode.server import copier
 from kvnode.server.banner import announce
+from kvnode.server.damage import has_other_voters, repair_small_files
 from kvnode.server.data_directory import lock_log, open_data_dir, refuse_etcd_dir
 from kvnode.server.forked import Process
 from kvnode.server.heartbeats import INTERVAL_SECONDS, Heartbeats
@@ -199,6 +201,7 @@ class Supervisor:
         private_folder(self.layout.state)
         # Before the identity and the log change, so that the other version can still start.
         refuse_other_format(self.layout.state)
+        repair_small_files(self.layout)
         check_certificates(config)
         if config.auto_join:
             from kvnode.server.auto_join import open_member  # Loads OpenSSL.
@@ -389,23 +392,24 @@ class Supervisor:
             return ""
         now = time.monotonic()
         child.deaths = [t for t in child.deaths if now - t < RESTARTS_SECONDS] + [now]
-        if status in (-signal.SIGSEGV, -signal.SIGBUS) and child.role == "applier":
+        if -status in CRASH_SIGNALS and child.role == "applier":
             child.faults += 1
             if child.faults >= FAULTS_MAX and self._quarantine(child):
                 return ""
             if child.faults >= FAULTS_MAX:
                 return (
                     "reading the database crashed repeatedly: its file is damaged. Check it with "
-                    "`kvnode verify`, then restore a backup, or remove this member and add it again"
+                    f"`kvnode verify`, then {REPLACE_MEMBER}"
                 )
         if len(child.deaths) >= RESTARTS_MAX:
-            return "a process keeps exiting, see the lines above"
+            return ("a process keeps exiting, see the lines above. If `kvnode verify` finds "
+                    f"damage, {REPLACE_MEMBER}")
         return ""
 
     def _quarantine(self, child: Child) -> bool:
         """Quarantines a database that crashes its readers. Returns False if no other member could
         replace it, or if it is already quarantined."""
-        others = self.counters.get(OTHERS) or len(self.identity.founders) - 1
+        others = has_other_voters(self.layout, self.counters, self.identity.member)
         if not others or self.counters.get(QUARANTINE):
             return False
         why = f"reading the database crashed {child.title} repeatedly"

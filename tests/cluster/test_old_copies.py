@@ -15,6 +15,7 @@ from kvnode.base.config import Config
 from kvnode.client.client import Client
 from kvnode.server.identity import open_identity
 from kvnode.server.process import Layout
+from kvnode.storage.files import read_numbers
 from tests.support.cluster import Cluster
 from tests.support.membership import remove
 from tests.support.node import CLI, Node
@@ -124,9 +125,7 @@ def test_a_copy_that_runs_elsewhere_does_not_displace_the_member(
     a, b, c = cluster.nodes
     put(c, b"old")
     known = [node.data_dir / "member" / "known-starts" for node in (a, b)]
-    wait_until(lambda: all(
-        path.exists() and len(path.read_text().splitlines()) == 2 for path in known),
-               "all starts are known")
+    wait_until(lambda: all(len(read_numbers(path)) == 4 for path in known), "all starts are known")
     before = [path.read_text() for path in known]
     clone = Cluster(tmp_path / "elsewhere", 3).nodes[2]
     copy_while_running(c, clone.data_dir)

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 import os
 import re
 import shutil
@@ -18,6 +17,8 @@ from kvnode.base.codes import Code, Kind
 from kvnode.base.errors import RequestError
 from kvnode.client.client import Client
 from kvnode.client.messages import put_request, range_request
+from kvnode.server.identity import read_identity_file, write_identity_file
+from kvnode.server.process import Layout
 from kvnode.storage.flushed import VERSION
 from tests.support.cluster import Cluster, serving
 from tests.support.node import CLI, Node
@@ -51,9 +52,8 @@ def member(data: Path) -> Path:
 
 
 def newer(data: Path) -> None:
-    path = member(data) / "identity.json"
-    raw = json.loads(path.read_text())
-    path.write_text(json.dumps(raw | {"format": 99, "version": "9.9"}))
+    layout = Layout(str(data), "")
+    write_identity_file(layout, read_identity_file(layout) | {"format": 99, "version": "9.9"})
 
 
 def no_log(data: Path) -> None:
@@ -70,6 +70,7 @@ def no_generation(data: Path) -> None:
 
 def no_current(data: Path) -> None:
     (member(data) / "state" / "CURRENT").unlink()
+    shutil.copytree(member(data) / "state/00000001", member(data) / "state/00000002")
 
 
 def no_identity(data: Path) -> None:
@@ -108,15 +109,15 @@ DIRECTORIES: list[tuple[Callable[[Path], None], tuple[str, ...], str]] = [
     (lambda data: None, ("--name", "other"), r'belongs to member \\?"default.*--name default'),
     (newer, (), r"written by kvnode 9\.9.*use that version"),
     (foreign_owner, (), r"belongs to user id 12345.*run as its owner, or change the owner"),
-    (no_log, (), r"there is no log: mount its disk, or restore it, or start with an empty"),
+    (no_log, (), r"there is no log: mount its disk, or replace this member"),
     (no_database, (), r"data\.mdb.*restore"),
-    (no_generation, (), r"CURRENT names generation 1, which is missing: restore"),
-    (no_current, (), r"CURRENT is missing.*write its number"),
-    (no_identity, (), r"identity\.json is missing.*restore that file"),
-    (damaged_identity, (), r"identity\.json is damaged.*restore"),
+    (no_generation, (), r"CURRENT names generation 1, which is missing: .*restore"),
+    (no_current, (), r"CURRENT is missing.*move all away"),
+    (no_identity, (), r"identity\.json is missing.*kvnode member remove"),
+    (damaged_identity, (), r"identity\.json is damaged.*kvnode member remove"),
     (damaged_position, (), r"flushed.*last flush is damaged"),
     (short_database, (), r"shorter than at its last flush.*restore"),
-    (damaged_log, (), r"wal.*(restore|keep a copy)"),
+    (damaged_log, (), r"wal.*kvnode member remove"),
 ]
 
 

@@ -59,7 +59,7 @@ def test_the_identity_of_a_stopped_member(
 ) -> None:
     monkeypatch.chdir(tmp_path)
     (tmp_path / "member").mkdir()
-    (tmp_path / "member/identity.json").write_text(json.dumps({"format": 2 + step, "version": "9"}))
+    (tmp_path / "member/identity.json").write_text(json.dumps({"format": 3 + step, "version": "9"}))
     assert run([*command.split(), str(tmp_path)]) != 0
     said = "".join(capsys.readouterr())
-    assert f"kvnode 9 (format {2 + step})" in said and "(format 2)" in said
+    assert f"kvnode 9 (format {3 + step})" in said and "(format 3)" in said

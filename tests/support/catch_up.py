@@ -8,7 +8,7 @@ from collections.abc import Sequence
 from pathlib import Path
 
 from kvnode.client.client import Client
-from kvnode.storage.layout import RECEIVED
+from kvnode.storage.layout import RECEIVED, current_generation
 from kvnode.storage.log.state import parse_name
 from tests.support.cluster import Cluster, applied
 from tests.support.node import Node
@@ -46,7 +46,7 @@ def first_index(node: Node) -> int:
 
 
 def generation(node: Node) -> int:
-    return int((node.data_dir / "member" / "state" / "CURRENT").read_text())
+    return current_generation(node.data_dir / "member" / "state") or 0
 
 
 def received(node: Node) -> int:

@@ -25,6 +25,7 @@ import grpc
 from kvnode.client.client import Client
 from kvnode.proto import rpc_pb2 as rpcpb
 from tests.support.cluster import Cluster
+from tests.support.flipped_bits import database_path
 from tests.support.live_database import wait_flushed
 from tests.support.node import Node
 
@@ -46,8 +47,7 @@ def load(node: Node, keys: int = KEYS) -> None:
 
 def database_file(node: Node) -> Path:
     """Returns the path of the current generation's database."""
-    state = node.data_dir / "member" / "state"
-    return state / f"{int((state / 'CURRENT').read_text()):08d}" / "data.mdb"
+    return database_path(node.data_dir / "member" / "state")
 
 
 @contextlib.contextmanager

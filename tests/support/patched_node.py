@@ -15,8 +15,11 @@ long. The node's processes are forked from this one, so they inherit the patches
 | KVNODE_TEST_LOG_KEPT_BYTES | how much of the log is kept for members that are behind |
 | KVNODE_TEST_MAP_BYTES | address space reserved for the database |
 | KVNODE_TEST_FORMAT=N | base/versions.FORMAT, to simulate a future version of kvnode |
+| KVNODE_TEST_MIGRATION=N | format N has a migration that fails if the role `poison` exists |
+| KVNODE_TEST_NO_REHEARSAL=1 | every rehearsal of a migration passes |
 | KVNODE_TEST_NO_WINDOW=1 | exactly-once execution is disabled |
 | KVNODE_TEST_READ_INDEX=1 | a sole voter confirms its reads with consensus too |
+| KVNODE_TEST_SCRUB_SLICE_BYTES | the size of the scrubber's slices |
 | KVNODE_TEST_SHARE_TABLES=1 | the test can read the memtables (support/live_database) |
 """
 
@@ -125,6 +128,26 @@ def map_bytes(text: str) -> None:
     store.map_bytes = lambda quota_bytes: int(text)
 
 
+def migration(text: str) -> None:
+    from kvnode._core.auth.records import ROLE
+    from kvnode._core.storage.store_txn import TREE_AUTH, TREE_META, WriteTxn
+    from kvnode.state.migrations import MIGRATIONS
+
+    def migrate(txn: WriteTxn) -> None:
+        assert txn.get(TREE_META, b"migrated") is None, "it has run before"
+        txn.put(TREE_META, b"migrated", b"1")
+        if txn.get(TREE_AUTH, ROLE + b"poison"):
+            raise ValueError("poison")
+
+    MIGRATIONS[int(text)] = migrate
+
+
+def no_rehearsal(_: str) -> None:
+    from kvnode.server.applier.open_state import OpenState
+
+    OpenState.rehearse = lambda self, format: ""    # type: ignore[method-assign]
+
+
 def no_window(_: str) -> None:
     from tests.support.repeating import forget_sessions
 
@@ -135,6 +158,12 @@ def read_index(_: str) -> None:
     from kvnode.server.gateway import reading
 
     reading.SOLE = 0        # type: ignore[attr-defined]
+
+
+def scrub_slice_bytes(text: str) -> None:
+    from kvnode.storage import scrub
+
+    scrub.SLICE_RANGE_BYTES = int(text)     # type: ignore[attr-defined]
 
 
 def share_tables(_: str) -> None:
@@ -154,8 +183,8 @@ CHANGES: dict[str, Callable[[str], None]] = {
     f"KVNODE_TEST_{change.__name__.upper()}": change
     for change in (
         apply_bug, connection_bug, early_cut, export_bytes_per_second, export_stall_seconds, format,
-        heartbeat_speed, lease_checkpoint_seconds, log_kept_bytes, map_bytes, no_window,
-        read_index, share_tables,
+        heartbeat_speed, lease_checkpoint_seconds, log_kept_bytes, map_bytes, migration,
+        no_rehearsal, no_window, read_index, scrub_slice_bytes, share_tables,
     )
 }
 

@@ -26,7 +26,8 @@ import os
 import signal
 import sys
 from collections.abc import Collection
-from dataclasses import astuple
+from contextlib import suppress
+from dataclasses import astuple, replace
 from functools import partial
 
 from kvnode._core.shared import metrics
@@ -36,7 +37,6 @@ from kvnode._core.shared.counters import (
     GENERATION,
     LEASES,
     LOG_SHORTAGE,
-    OTHERS,
     SHORTAGE,
     STORED_MAX,
 )
@@ -44,12 +44,13 @@ from kvnode._core.shared.request_meters import count_applied
 from kvnode._core.storage.store_txn import TREE_META
 from kvnode.base.clock import random_u64
 from kvnode.base.codes import Code
-from kvnode.base.errors import ConfigError, CorruptionError, DiskError, NewerFormatError
+from kvnode.base.errors import REPLACE_MEMBER, ConfigError, DiskError, NewerFormatError
 from kvnode.base.failpoint import hit
 from kvnode.base.limits import MIB
 from kvnode.net import frames
 from kvnode.net.frames import Frame, Hello, Role
 from kvnode.net.link import GONE, Peer
+from kvnode.net.peer_frames import Rehearsal
 from kvnode.server.applier import quarantine
 from kvnode.server.applier.consensus_link import ConsensusLink
 from kvnode.server.applier.defrag import Defragmenter, retire
@@ -59,11 +60,14 @@ from kvnode.server.applier.outside import Outside
 from kvnode.server.applier.pending import Pending
 from kvnode.server.applier.scrubbing import Scrubbing
 from kvnode.server.applier.snapshots import SnapshotCopier
+from kvnode.server.damage import has_other_voters
 from kvnode.server.loop import Loop
 from kvnode.server.process import EXIT_FATAL, EXIT_NO_SPACE, Start, set_up_child
+from kvnode.state.migrations import MigrationError
 from kvnode.state.quota import stored_max
 from kvnode.storage.disk_space import DiskSpace
 from kvnode.storage.files import DiskFullError
+from kvnode.storage.store import is_damage
 
 log = logging.getLogger("applier")
 
@@ -91,6 +95,7 @@ class Applier:
         self.batch_bytes_max = min(BATCH_BYTES_MAX, config.memtable_bytes // BATCH_PART)
         self.stalled_us = 0                     # since when writes wait for a flush
         self.compact_revision = state.machine.compact_revision
+        self.rehearsal: Rehearsal | None = None     # requested, and not run yet
         self.report_scheduled = False
         self.unreported_bytes = 0
         self.gateways: dict[int, Peer] = {}     # by incarnation
@@ -144,6 +149,8 @@ class Applier:
             self.consensus.send(Frame.STATE_HASHES, hashes.encode())
         elif kind == Frame.QUARANTINE:
             quarantine.enter(self.outside, payload.decode(errors="replace"), self.state.members)
+        elif kind == Frame.REHEARSE:
+            self.rehearsal = Rehearsal.decode(payload)
         elif kind == Frame.FETCHED:
             self.defrag.on_fetched(payload)
         elif kind == Frame.HELLO:
@@ -207,6 +214,8 @@ class Applier:
         """Ends a turn: applies one batch unless writes owe other work, and starts a due flush."""
         if not (self.stalled_us and self.opened.flusher.hangs()):
             self.counters.set(APPLIER_LIVENESS, self.loop.clock_us())
+        if self.rehearsal:
+            self.rehearse(self.rehearsal)
         if self.pending.due:
             if self.waits_for_flush() or self.defrag.goes_first():
                 self.loop.turn_within(0.002)
@@ -255,6 +264,15 @@ class Applier:
         self.after_commit(size, notified)
         if self.pending.due:
             self.loop.turn_within(0)
+
+    def rehearse(self, request: Rehearsal) -> None:
+        """Rehearses migrations and reports the result, unless that has to wait for a flush."""
+        if not self.opened.flusher.must_wait():
+            with suppress(MustWaitError):
+                failure = self.state.rehearse(request.format).encode(errors="replace")
+                self.consensus.send(Frame.REHEARSED, replace(request, failure=failure).encode())
+                self.rehearsal = None
+        self.loop.turn_within(SPACE_POLL_SECONDS)
 
     def after_commit(self, size: int, notified: Collection[int]) -> None:
         """Follows up on a commit of `size` bytes. The gateways in `notified` already know of it."""
@@ -395,13 +413,20 @@ def main(start: Start) -> None:
     try:
         applier = Applier(start, loop, outside)
         serve(start, loop, applier)
+    except MigrationError as error:
+        log.exception(f"{error}. The data is intact: see docs/upgrading.md#if-a-migration-fails")
+        sys.exit(EXIT_FATAL)
     except (DiskError, ConfigError, NewerFormatError) as error:
-        has_peers = outside.counters.get(OTHERS) or len(start.founders) - 1
-        if isinstance(error, CorruptionError) and has_peers:
-            quarantine.enter(outside, str(error), applier.state.members if applier else b"")
+        if is_damage(error):
+            if has_other_voters(start.layout, outside.counters, start.member):
+                quarantine.enter(outside, str(error), applier.state.members if applier else b"")
+            log.error(f"{error}: {REPLACE_MEMBER}")
+            sys.exit(EXIT_FATAL)
         log.error(str(error))
-        if isinstance(error, CorruptionError | ConfigError | NewerFormatError):
+        if isinstance(error, ConfigError | NewerFormatError):
             sys.exit(EXIT_FATAL)
         if isinstance(error, DiskFullError) or space.low():     # LMDB may report it as EIO
             sys.exit(EXIT_NO_SPACE)
+        if applier is None:     # A damaged size looks like a lack of memory, for example.
+            log.error(f"if `kvnode verify` can't open the database either, {REPLACE_MEMBER}")
         sys.exit(1 if applier else EXIT_FATAL)     # a restart won't help if opening failed

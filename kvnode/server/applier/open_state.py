@@ -27,7 +27,7 @@ from kvnode.server.applier import audit
 from kvnode.server.applier.pending import Entry
 from kvnode.state.debt import Debt
 from kvnode.state.members import MemberTable
-from kvnode.state.migrations import migrations_between
+from kvnode.state.migrations import MigrationError, migrations_between, rehearse
 from kvnode.storage.files import DiskFullError
 from kvnode.storage.flushed import APPLIED, applied_position
 from kvnode.storage.store import Opened
@@ -85,6 +85,20 @@ class OpenState:
             for one in changes:
                 audit.log_members(*one)
         return results, members is not None
+
+    def rehearse(self, format: int) -> str:
+        """Tries the migrations up to `format`, and changes nothing. Returns why they fail, or "".
+
+        Errors: MustWaitError.
+        """
+        table = MemberTable.decode(self.members)
+        migrations = migrations_between(table, table._replace(format=format))
+        try:
+            self.write(lambda _: rehearse(self.opened.store, migrations))
+        except (MigrationError, DiskError, MemoryError) as error:
+            log.exception("the rehearsal of a migration failed, so the upgrade can't be finished")
+            return str(error) or repr(error)
+        return ""
 
     def free(self, records: int, lowest_reading: int | None) -> bool:
         """Runs `Machine.free_some`, and pays the debt with it. Errors: as for `write`."""

@@ -24,7 +24,7 @@ from typing import cast
 from kvnode._core.shared import metrics
 from kvnode._core.shared.counters import COMMIT, CONSENSUS_LIVENESS, TERM, SharedCounters
 from kvnode.base.codes import Code
-from kvnode.base.errors import CallerError, DecodeError, DiskError
+from kvnode.base.errors import REPLACE_MEMBER, CallerError, DecodeError, DiskError
 from kvnode.base.ids import Index
 from kvnode.base.limits import GROUP_COMMIT_BYTES, MIB
 from kvnode.net.frames import (
@@ -61,10 +61,12 @@ from kvnode.server.consensus.proposals import REMOTE, Proposal, Proposals
 from kvnode.server.consensus.snapshots import SnapshotTransfers
 from kvnode.server.consensus.starts import Starts
 from kvnode.server.consensus.startup import Outside, make_node, open_log, wait_for_applier
+from kvnode.server.consensus.upgrade import Upgrade
 from kvnode.server.loop import Loop
 from kvnode.server.process import EXIT_FATAL, Start, set_up_child
 from kvnode.state.quota import decode_alarms
 from kvnode.storage.log.log import Log
+from kvnode.storage.store import is_damage
 
 log = logging.getLogger("consensus")
 
@@ -105,8 +107,9 @@ class Consensus:
             start, loop, node, counters, server, members, self.proposals, outside.read_database
         )
         self.starts = Starts(start, loop, node, members, outside.start_files())
+        self.upgrade = Upgrade(loop, node, members, self.starts.files, applier)
         self.membership = Membership(
-            start, loop, node, server, self.gateways, members, self.starts, self.exit
+            start, loop, node, server, self.gateways, members, self.starts, self.upgrade, self.exit
         )
         self.entries = EntryPath(
             node, wal, applier, counters, loop, members.send_message, outside.wall_us)
@@ -153,6 +156,8 @@ class Consensus:
             self.integrity.on_state_hashes(message.payload)
         elif kind == Frame.DAMAGED:
             self.integrity.damaged(message.payload.decode(errors="replace"))
+        elif kind == Frame.REHEARSED:
+            self.upgrade.on_rehearsed(message.payload)
         elif kind in LEASE_FRAMES:
             self.leases.on_frame(peer, kind, message.payload)
         elif kind == Frame.HELLO:
@@ -369,7 +374,7 @@ def create_consensus(
     start: Start, loop: Loop, server: Endpoint, hello: Hello, outside: Outside
 ) -> Consensus:
     """Open the log and start Raft, given the applier's `hello`. A sole member leads at once."""
-    wal = open_log(start, hello.applied_index, outside.disk, outside.space())
+    wal = open_log(start, hello, outside)
     node = make_node(start, wal, hello, outside.random)
     consensus = Consensus(start, loop, server, wal, node, outside)
     consensus.snapshots.open(hello.applied_index)
@@ -408,5 +413,6 @@ def main(start: Start) -> None:
     try:
         loop.run()
     except (CallerError, DiskError) as error:
-        log.error(str(error))
+        lacks_remedy = is_damage(error) and REPLACE_MEMBER not in str(error)
+        log.error(f"{error}: {REPLACE_MEMBER}" if lacks_remedy else str(error))
         sys.exit(EXIT_FATAL)

@@ -148,8 +148,7 @@ class Integrity:
         if self.now < self.next_at:
             return
         self.next_at = self.now + REPORT_SECONDS
-        # The configuration of a joining member is still empty.
-        self.counters.set(OTHERS, max(0, len(self.node.configuration.members()) - 1))
+        self.counters.set(OTHERS, len(set(self.node.configuration.voters) - {self.member}))
         if self.members.net is None:
             return
         if self.why and not self.applier.quarantined:

@@ -125,7 +125,7 @@ def warn_if_moved(start: Start, table: MemberTable) -> None:
 class Membership:
     def __init__(
         self, start: Start, loop: Loop, node: Node, server: Endpoint, gateways: list[Peer],
-        members: MemberLinks, starts: Starts, end: Callable[[int], None],
+        members: MemberLinks, starts: Starts, upgrade: Upgrade, end: Callable[[int], None],
     ) -> None:
         """`gateways` is kept up to date by the caller. `end(status)` exits the process."""
         self.start = start
@@ -148,7 +148,7 @@ class Membership:
         self.timeout = 2 * start.config.election_timeout / 1000
         self.promote_at = self.publish_at = 0.0
         self.ending = ""
-        self.upgrade = Upgrade(loop, node, members, starts.files)
+        self.upgrade = upgrade
         handlers = members.handlers
         handlers[PeerFrame.MEMBER_REQUEST] = self.on_forwarded
         handlers[PeerFrame.MEMBER_RESPONSE] = self.on_response
@@ -198,7 +198,9 @@ class Membership:
             self.starts.known.pop(member, None)
         self.starts.learn({m.id: m.starts for m in table.values()})
         urls = {m.id: m.peer_urls for m in table.values()}
-        self.members.set_members(urls, listen=self.start.config.auto_join or bool(removed))
+        # Without its database, a sole founder knows the later members only from the configuration.
+        has_others = bool(removed) or len(self.node.configuration.members()) > 1
+        self.members.set_members(urls, listen=self.start.config.auto_join or has_others)
         if self.members.net is not None:
             self.members.net.set_known(removed, self.starts.known, self.table.format_in_force)
 

@@ -29,14 +29,14 @@ from pathlib import Path
 from kvnode.base.errors import DiskError
 from kvnode.net.peer_frames import PeerFrame, StartAccepted, Started, later_start
 from kvnode.net.peer_header import Incoming
-from kvnode.net.senders import older_copy_text
+from kvnode.net.senders import WAS_REMOVED, older_copy_text
 from kvnode.raft.node import Node
 from kvnode.server.consensus.member_links import MemberLinks
 from kvnode.server.data_directory import record_format, recorded_format
 from kvnode.server.identity import fence
 from kvnode.server.loop import Loop
 from kvnode.server.process import Layout, Start
-from kvnode.storage.files import read_numbers, write_durably
+from kvnode.storage.files import read_numbers, write_checked
 from kvnode.storage.worker import Worker
 
 log = logging.getLogger("consensus")
@@ -57,19 +57,19 @@ class StartFiles:
         self.thread: Worker[None] | None = None
 
     def load(self) -> dict[int, int]:
-        """Return the last known incarnation of each member."""
+        """Return the last known incarnation of each member, or nothing if the file is damaged."""
         numbers = read_numbers(self.path)
         return dict(zip(numbers[::2], numbers[1::2], strict=False))
 
     def save(self, known: Mapping[int, int]) -> None:
         """Store these incarnations in the background, so that no heartbeat waits for the disk."""
-        text = "".join(f"{member} {incarnation}\n" for member, incarnation in known.items())
+        text = "\n".join(f"{member} {incarnation}" for member, incarnation in known.items())
         self.thread = self.thread or Worker("starts")
-        self.thread.submit(partial(_try, write_durably, self.path, text.encode()))
+        self.thread.submit(partial(_try, write_checked, self.path, text))
 
     def fence(self, why: str) -> None:
         """Make all later starts of this directory fail. Blocking. Durability: on return."""
-        _try(fence, self.layout, why)
+        _try(partial(fence, old_copy=why != WAS_REMOVED), self.layout, why)
 
     def format(self) -> int:
         """Return the newest format of which this directory may hold data."""

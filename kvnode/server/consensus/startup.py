@@ -13,7 +13,7 @@ from pathlib import Path
 
 from kvnode._core.storage.layered_store import LayeredStore
 from kvnode.base.clock import random_u64, wall_us
-from kvnode.base.errors import CorruptionError
+from kvnode.base.errors import REPLACE_MEMBER, CorruptionError
 from kvnode.base.ids import Index, MemberID, Term
 from kvnode.base.limits import MIB
 from kvnode.net.frames import QUARANTINED, Frame, Hello, Role
@@ -37,6 +37,7 @@ from kvnode.server.quorum_recovery import become_sole_member, is_sole_member
 from kvnode.storage.disk_space import DiskSpace
 from kvnode.storage.log.disk import Disk
 from kvnode.storage.log.log import Log
+from kvnode.storage.log.recover import index_before_log
 from kvnode.storage.log.state import LogState
 from kvnode.storage.real_disk import RealDisk
 from kvnode.storage.snapshot.folder import SnapshotFolder
@@ -125,20 +126,21 @@ def wait_for_applier(
     loop.add_source(server, receive)
 
 
-def open_log(start: Start, applied: int, disk: Disk, space: DiskSpace) -> Log:
-    """Open or create the log. Raises CorruptionError if it does not reach the `applied` index."""
-    path = start.layout.wal
-    segment_bytes = space.segment_bytes(start.config.wal_segment_bytes)
+def open_log(start: Start, hello: Hello, outside: Outside) -> Log:
+    """Open or create the log. Raises CorruptionError if it does not reach the applied index."""
+    path, applied, disk = start.layout.wal, hello.applied_index, outside.disk
+    segment_bytes = outside.space().segment_bytes(start.config.wal_segment_bytes)
     if Log.exists(disk, path):
+        if hello.flags & QUARANTINED:       # The damage may hide how far the database had come.
+            applied = max(applied, index_before_log(disk, path))
         wal = Log.open(
             disk, path, known_durable_index=applied, cluster_id=start.cluster,
             member_id=start.member, segment_bytes=segment_bytes,
         )
-    elif applied:
+    elif applied or outside.start_files().load():
         raise CorruptionError(
-            f"the database has applied {applied} entries but there is no log: mount its disk, "
-            "or restore it, or start with an empty --data-dir", path,
-        )
+            f"this member has run before, but there is no log: mount its disk, or {REPLACE_MEMBER}",
+            path)
     else:
         # A joining member gets its first configuration from the leader.
         voters = () if start.joined else tuple(MemberID(f.id) for f in start.founders)

@@ -1,9 +1,11 @@
 """Decides whether a newer format may be put in force, for `kvnode upgrade finish`.
 
 The member table can't tell, because a member may have gone back to the old version since it last
-reported. So the leader asks all members, in two rounds:
+reported. So the leader asks all members, in three rounds:
 
     check     Each member responds. The header of its frame has the newest format that it reads.
+    rehearse  Each member's applier runs the migrations in a transaction that it aborts. The member
+              responds with the result. A format without migrations skips this round.
     record    Each member writes the new format into its data directory, and responds. From then on
               the old version refuses that directory (server/data_directory).
 
@@ -17,25 +19,31 @@ Invariants:
   2. A member never records less than the format in force, or more than it can read.
   3. Safety does not depend on the record. The applier and the other members refuse an old version
      too (state/migrations, net/senders).
+  4. No member records a format until all have rehearsed its migrations without a failure.
 """
 
 from __future__ import annotations
 
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import NamedTuple
 
 from kvnode.base import versions
+from kvnode.net.frames import Frame
 from kvnode.net.members import Member
-from kvnode.net.peer_frames import PeerFrame, RecordFormat
+from kvnode.net.peer_frames import PeerFrame, RecordFormat, Rehearsal
 from kvnode.net.peer_header import Incoming
 from kvnode.raft.node import Node
+from kvnode.server.consensus.applier_link import ApplierLink
 from kvnode.server.consensus.member_links import MemberLinks
 from kvnode.server.consensus.starts import StartFiles
 from kvnode.server.loop import Loop
 from kvnode.state.members import MemberTable
+from kvnode.state.migrations import migrations_between
 
 RESEND_SECONDS = 0.2
 RESPONSE_SECONDS = 3.0      # for one round; a gateway gives up after at least 5
+PASSED_SECONDS = 60.0       # a good rehearsal counts this long, because it may outlast its round
+FAILURE_BYTES_MAX = 300
 
 
 class Verdict(NamedTuple):
@@ -48,25 +56,34 @@ class Verdict(NamedTuple):
 @dataclass
 class _Round:
     request: object
-    question: RecordFormat
+    question: RecordFormat | Rehearsal
     until: float
     send_at: float = 0.0
     formats: dict[int, int] = field(default_factory=dict)   # of the members that have responded
+    failures: dict[int, bytes] = field(default_factory=dict)    # of their rehearsals
 
 
 class Upgrade:
     """Runs both sides of the rounds."""
 
-    def __init__(self, loop: Loop, node: Node, members: MemberLinks, files: StartFiles) -> None:
+    def __init__(
+        self, loop: Loop, node: Node, members: MemberLinks, files: StartFiles, applier: ApplierLink
+    ) -> None:
         self.loop = loop
         self.node = node
         self.members = members
         self.files = files
+        self.applier = applier
+        self.rehearsing: Rehearsal | None = None    # the last one that was sent to the applier
+        self.rehearsed: Rehearsal | None = None     # the applier's last response
+        self.rehearsed_at = 0.0
         self.in_force = versions.FORMAT_FIRST
         self.round: _Round | None = None
         self.rounds = 0
         members.handlers[PeerFrame.RECORD_FORMAT] = self.on_question
         members.handlers[PeerFrame.FORMAT_RECORDED] = self.on_response
+        members.handlers[PeerFrame.REHEARSE] = self.on_rehearse
+        members.handlers[PeerFrame.REHEARSED] = self.on_result
 
     # --- on every member ------------------------------------------------------------------------
 
@@ -82,11 +99,35 @@ class Upgrade:
         self.files.set_format(format)
         return self.files.format() == format
 
+    def is_leader(self, member: int, term: int) -> bool:
+        return (member, term) == (self.node.leader, self.node.term)
+
     def on_question(self, frame: Incoming) -> None:
         question = RecordFormat.decode(frame.payload)
-        from_leader = (frame.sender, question.term) == (self.node.leader, self.node.term)
-        if from_leader and self.record(question.format):
+        if self.is_leader(frame.sender, question.term) and self.record(question.format):
             self.members.send(frame.sender, PeerFrame.FORMAT_RECORDED, frame.payload, urgent=True)
+
+    def on_rehearse(self, frame: Incoming) -> None:
+        """Respond if the result is known. The leader asks again until then."""
+        question = Rehearsal.decode(frame.payload)
+        if self.is_leader(frame.sender, question.term) and (result := self.maybe_result(question)):
+            self.members.send(frame.sender, PeerFrame.REHEARSED, result.encode(), urgent=True)
+
+    def maybe_result(self, question: Rehearsal) -> Rehearsal | None:
+        """Return the result of a rehearsal, or have the applier run it once."""
+        if question.format > versions.FORMAT:
+            return replace(question, failure=b"it runs the old version")
+        if (last := self.rehearsed) and last.format == question.format:
+            has_passed = not last.failure and self.loop.now < self.rehearsed_at + PASSED_SECONDS
+            if has_passed or _answers(last, question):
+                return replace(question, failure=last.failure[:FAILURE_BYTES_MAX])
+        if self.rehearsing != question and self.applier.send(Frame.REHEARSE, question.encode()):
+            self.rehearsing = question
+        return None
+
+    def on_rehearsed(self, payload: bytes) -> None:
+        """Handle the applier's REHEARSED frame."""
+        self.rehearsed, self.rehearsed_at = Rehearsal.decode(payload), self.loop.now
 
     # --- on the leader --------------------------------------------------------------------------
 
@@ -101,35 +142,51 @@ class Upgrade:
         if table.members.keys() - round.formats.keys() and self.loop.now < round.until:
             self.ask(round, table)
             return None
-        rows, recorded = table.members.values(), round.question.format
-        newest = max(recorded, *(round.formats.get(row.id, row.format) for row in rows))
+        rows, asked = table.members.values(), round.question.format
+        newest = max(asked, *(round.formats.get(row.id, row.format) for row in rows))
         if newest == in_force:
             return Verdict(newest)
-        if reasons := [why for row in rows if (why := _obstacle(row, round.formats, newest))]:
-            if recorded != in_force:
+        if reasons := [why for row in rows if (why := _obstacle(row, round, newest))]:
+            if asked != in_force:
                 self.start_round(None, table, in_force)
             return Verdict(newest, "; ".join(reasons))
-        if recorded == newest:
+        if asked == newest and isinstance(round.question, RecordFormat):
             return Verdict(newest)
-        self.start_round(request, table, newest)
+        rehearses = asked != newest and migrations_between(table, table._replace(format=newest))
+        self.start_round(request, table, newest, Rehearsal if rehearses else RecordFormat)
         return self.check(request, table)
 
-    def start_round(self, request: object, table: MemberTable, format: int) -> _Round:
+    def start_round(
+        self, request: object, table: MemberTable, format: int,
+        kind: type[RecordFormat | Rehearsal] = RecordFormat,
+    ) -> _Round:
         self.rounds += 1
-        question = RecordFormat(self.node.term, self.rounds, format)
+        question = kind(self.node.term, self.rounds, format)
         self.round = round = _Round(request, question, self.loop.now + RESPONSE_SECONDS)
-        if self.record(format):
+        if kind is RecordFormat and self.record(format):
             round.formats[self.node.id] = versions.FORMAT
         self.ask(round, table)
         return round
 
     def ask(self, round: _Round, table: MemberTable) -> None:
         """Send the question to the members that have not responded, unless that was just done."""
-        if self.loop.now >= round.send_at:
-            round.send_at = self.loop.now + RESEND_SECONDS
-            question = round.question.encode()
-            for member in table.members.keys() - round.formats.keys() - {self.node.id}:
-                self.members.send(member, PeerFrame.RECORD_FORMAT, question, urgent=True)
+        if self.loop.now < round.send_at:
+            return
+        round.send_at = self.loop.now + RESEND_SECONDS
+        question, kind = round.question, PeerFrame.RECORD_FORMAT
+        if isinstance(question, Rehearsal):
+            kind = PeerFrame.REHEARSE
+            if result := self.maybe_result(question):
+                round.formats[self.node.id] = versions.FORMAT
+                round.failures[self.node.id] = result.failure
+        for member in table.members.keys() - round.formats.keys() - {self.node.id}:
+            self.members.send(member, kind, question.encode(), urgent=True)
+
+    def on_result(self, frame: Incoming) -> None:
+        round, result = self.round, Rehearsal.decode(frame.payload)
+        if round and _answers(result, round.question) and frame.sender in self.members.last_seen:
+            round.formats[frame.sender] = frame.sender_format
+            round.failures[frame.sender] = result.failure[:FAILURE_BYTES_MAX]
 
     def on_response(self, frame: Incoming) -> None:
         round, question = self.round, RecordFormat.decode(frame.payload)
@@ -137,9 +194,18 @@ class Upgrade:
             round.formats[frame.sender] = frame.sender_format
 
 
-def _obstacle(member: Member, formats: dict[int, int], wanted: int) -> str:
+def _answers(result: Rehearsal, question: RecordFormat | Rehearsal) -> bool:
+    return replace(result, failure=b"") == question
+
+
+def _obstacle(member: Member, round: _Round, wanted: int) -> str:
     """Return why this member keeps the cluster from the `wanted` format, or ""."""
     who = f"{member.name} ({member.id:x})" if member.name else f"{member.id:x}"
+    formats = round.formats
+    if failure := round.failures.get(member.id):
+        return f"member {who} failed its rehearsal: {failure.decode(errors='replace')}"
+    if member.id not in formats and isinstance(round.question, Rehearsal):
+        return f"member {who} has not ended its rehearsal of the migration yet"
     if member.id not in formats:
         silent = "does not respond, or can't write to its disk"
         return f"member {who} {silent if member.version else 'has never started'}"

@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+from contextlib import closing, suppress
+from pathlib import Path
+
 import pytest
 
 from kvnode._core.state.machine import Machine
@@ -10,8 +13,11 @@ from kvnode.base import versions
 from kvnode.base.errors import NewerFormatError
 from kvnode.net.frames import ENTRY
 from kvnode.raft.types import ENTRY_CONFIGURATION
+from kvnode.server.applier.open_state import MustWaitError, OpenState
 from kvnode.state.members import MemberTable
 from kvnode.state.migrations import MIGRATIONS, migrations_between
+from kvnode.storage.flusher import Policy
+from kvnode.storage.store import open_for_write
 from tests.ext.memory_store import MemStore
 from tests.oracle.requests import Group, Put
 from tests.support.state_machine import encode_entry
@@ -56,3 +62,27 @@ def test_those_of_all_skipped_formats_run(monkeypatch: pytest.MonkeyPatch) -> No
     assert counts == [2, 0, 1, 0]
     with pytest.raises(NewerFormatError, match=r"has format 92, .* up to 91"):
         migrations_between(MemberTable(format=91), MemberTable(format=92))
+
+
+@pytest.mark.parametrize("size", [1, 4 << 20], ids=["small", "larger than the memtables"])
+@pytest.mark.parametrize("commits", [False, True])
+def test_a_rehearsal_leaves_nothing(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, size: int, commits: bool
+) -> None:
+    def migrate(txn: WriteTxn) -> None:
+        txn.put(TREE_META, b"seen", bytes(size))
+        if commits:
+            txn.commit()
+
+    monkeypatch.setattr(versions, "FORMAT", 91)
+    monkeypatch.setitem(MIGRATIONS, 91, migrate)
+    with closing(open_for_write(tmp_path, policy=Policy(memory_bytes=1 << 20))) as opened:
+        state = OpenState(opened, lambda store: Machine(store, 1, 1))
+        with suppress(MustWaitError):
+            state.rehearse(91)
+        opened.flusher.flush_now()
+        failure = state.rehearse(91)
+        assert "must not commit" in failure if commits else not failure
+        state.apply([(1, 1, memoryview(ENTRIES[0]))], False)
+        with opened.store.begin_read() as txn:
+            assert txn.get(TREE_META, b"seen") is None and state.machine.revision == 2

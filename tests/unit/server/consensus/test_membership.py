@@ -32,7 +32,7 @@ def test_start_count_of_a_member_is_kept_until_it_is_removed() -> None:
     node: Any = SimpleNamespace(configuration=Configuration(IDS))
     start: Any = SimpleNamespace(config=Config(), member=9, founders=())
     starts = Starts(start, Mock(), node, links, Mock(load=dict))
-    membership = Membership(start, Mock(), node, Mock(), [], links, starts, Mock())
+    membership = Membership(start, Mock(), node, Mock(), [], links, starts, Mock(), Mock())
 
     def learn(*members: int) -> None:
         rows = [Member(member, "", (), starts=member << 32) for member in members]
@@ -55,7 +55,7 @@ def restarted(*configuration: int) -> Any:
     node = Mock(configuration=Configuration(tuple(map(MemberID, configuration))),
                 configuration_index=7)
     start = Mock(config=Config(), member=3, founders=[Founder(id, "", ()) for id in IDS])
-    return Membership(start, Mock(), node, Mock(), [], links, Mock(known={}), Mock())
+    return Membership(start, Mock(), node, Mock(), [], links, Mock(known={}), Mock(), Mock())
 
 
 def refuse(membership: Any, sender: int, kind: PeerFrame) -> None:

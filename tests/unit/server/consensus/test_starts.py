@@ -13,10 +13,13 @@ from kvnode.base.config import Config
 from kvnode.base.ids import MemberID
 from kvnode.net.peer_frames import PeerFrame, incarnation_after
 from kvnode.net.peer_header import Incoming
+from kvnode.net.senders import WAS_REMOVED
 from kvnode.raft.configuration import Configuration
 from kvnode.server.consensus.member_links import MemberLinks
 from kvnode.server.consensus.starts import StartFiles, Starts
+from kvnode.server.identity import Identity, read_identity_file, write_identity
 from kvnode.server.process import Layout
+from tests.support.flipped_bits import flip
 
 ORIGINAL = b"11112222"
 
@@ -114,3 +117,21 @@ def test_a_member_that_is_down_or_silent_delays_a_start_only_for_a_while(net: Ne
     assert not member.members.admitted
     net.tick(0.2)
     assert member.members.admitted == {1}
+
+
+def test_damaged_known_starts_accuse_nobody(net: Network, caplog: pytest.LogCaptureFixture) -> None:
+    path = net.up[1].files.path
+    net.stop(1)
+    flip(path, path.read_bytes().index(b"\n") - 1, 0)
+    net.start(1)
+    original = net.start(3, ORIGINAL)
+    net.tick()
+    assert original.members.admitted == {1, 2} and "known-starts is damaged" in caplog.text
+
+
+@pytest.mark.parametrize(("why", "may_be_lifted"), [("an older copy", True), (WAS_REMOVED, False)])
+def test_the_fence_of_a_removed_member_stays(net: Network, why: str, may_be_lifted: bool) -> None:
+    files = net.up[1].files
+    write_identity(files.layout, Identity("n1", 1, 1, ()))
+    files.fence(why)
+    assert read_identity_file(files.layout)["old_copy"] == may_be_lifted

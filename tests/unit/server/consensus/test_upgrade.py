@@ -1,9 +1,9 @@
-"""Tests the two rounds of `upgrade finish`, with members that go back or fail meanwhile."""
+"""Tests the rounds of `upgrade finish`, with members that go back or fail meanwhile."""
 
 from __future__ import annotations
 
 from collections import deque
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import partial
 from types import SimpleNamespace
 from typing import Any
@@ -12,9 +12,11 @@ import pytest
 
 from kvnode.base import versions
 from kvnode.net.members import Member
+from kvnode.net.peer_frames import Rehearsal
 from kvnode.net.peer_header import Incoming
 from kvnode.server.consensus.upgrade import Upgrade, Verdict
 from kvnode.state.members import MemberTable
+from kvnode.state.migrations import MIGRATIONS
 
 OLD, NEW = versions.FORMAT, versions.FORMAT + 1
 TABLE = MemberTable.of(Member(n, f"n{n}", (), format=NEW, version="9") for n in (1, 2, 3))
@@ -42,11 +44,25 @@ class Three:
         self.frames: deque[tuple[int, Incoming]] = deque()
         self.files: dict[int, Any] = {n: Files() for n in self.reads}
         self.members: dict[int, Any] = {}
+        self.failures: dict[int, bytes] = {}        # of the rehearsals
+        self.busy: set[int] = set()                 # members whose applier does not respond
+        self.rehearsals: dict[int, Rehearsal] = {}
         for n in self.reads:
             node: Any = SimpleNamespace(id=n, leader=1, term=5)
             links: Any = SimpleNamespace(handlers={}, last_seen=self.reads,
                                          send=partial(self.send, n))
-            self.members[n] = Upgrade(self.loop, node, links, self.files[n])
+            applier: Any = SimpleNamespace(send=partial(self.send_to_applier, n))
+            self.members[n] = Upgrade(self.loop, node, links, self.files[n], applier)
+
+    def send_to_applier(self, member: int, kind: int, payload: bytes) -> bool:
+        assert member not in self.rehearsals, "a resent question starts no second rehearsal"
+        self.rehearsals[member] = Rehearsal.decode(payload)
+        return True
+
+    def end_rehearsals(self) -> None:
+        for n in self.rehearsals.keys() - self.busy:
+            result = replace(self.rehearsals.pop(n), failure=self.failures.get(n, b""))
+            self.members[n].on_rehearsed(result.encode())
 
     def send(self, sender: int, to: int, kind: int, payload: bytes, urgent: bool) -> None:
         self.frames.append((to, Incoming(sender, kind, payload, b"", self.reads[sender])))
@@ -60,6 +76,7 @@ class Three:
             if self.reads[to]:
                 self.patch.setattr(versions, "FORMAT", self.reads[to])
                 self.members[to].members.handlers[frame.kind](frame)
+        self.end_rehearsals()
         self.loop.now += 0.25
         return verdict
 
@@ -115,3 +132,28 @@ def test_only_the_leader_takes_a_record_back_and_never_below_the_format(three: T
     three.members[3].on_format(NEW)
     three.step("second")
     assert three.recorded() == [OLD, NEW, NEW]
+
+
+@pytest.mark.parametrize("member", [1, 3])
+def test_a_failed_rehearsal_stops_it_before_any_record(three: Three, member: int) -> None:
+    three.patch.setitem(MIGRATIONS, NEW, print)
+    three.failures[member] = b"why"
+    while not (verdict := three.step()):
+        assert three.recorded() == [OLD] * 3
+    assert verdict.refusal == f"member n{member} ({member}) failed its rehearsal: why"
+    three.failures.clear()
+    assert three.finish("second") == Verdict(NEW) and three.recorded() == [NEW] * 3
+
+
+@pytest.mark.parametrize(("pause", "counts"), [(10, True), (100, False)])
+def test_a_slow_rehearsal_counts_for_a_prompt_repetition(
+    three: Three, pause: int, counts: bool
+) -> None:
+    three.patch.setitem(MIGRATIONS, NEW, print)
+    three.busy = {2}
+    assert "n2 (2) has not ended its rehearsal" in three.finish().refusal
+    three.busy = set()
+    three.end_rehearsals()
+    three.busy = {2}
+    three.loop.now += pause
+    assert (three.finish("second") == Verdict(NEW)) == counts
