@@ -19,7 +19,7 @@ import pytest
 
 from kvnode import Client
 from kvnode.base.errors import KvnodeError
-from kvnode.storage.files import read_numbers, write_checked
+from kvnode.storage.files import InUseError, read_numbers, write_checked
 from tests.cluster.upgrades import kvnode
 from tests.support.cluster import Cluster, MemberNode, serving
 from tests.support.corruption import database_file
@@ -67,7 +67,7 @@ class Search:
         self.replacements = 0
         with Client(cluster.endpoints, timeout=60) as client:      # something for every tree
             client.role_add("guest")
-            client.role_grant_permission("guest", "read", "/public/", prefix=True)
+            client.role_grant_permission("guest", "READ", "/public/", prefix=True)
             client.put("leased", "v", lease=client.grant(100_000).id)
             client.put_batch([("hot", str(number)) for number in range(70)])
             client.publish({"l" * 600 + end: "v" for end in "ab"}, message="long keys")
@@ -109,7 +109,7 @@ class Search:
         member = self.cluster.status(victim).header.member_id
         self.write(victim)
         self.rng.choice([victim.stop, victim.kill])()
-        victim.fsck()
+        wait_until(victim.fsck, retry_on=InUseError)    # a killed thread may still hold a lock
         files = {path for path in victim.data_dir.glob("member/**/*") if path.is_file()}
         assert all(any(map(path.match, (*OTHER_FILES, LOG, DATABASE, "*.part", "outgoing/*/*")))
                    for path in files), f"the search must know all of {files}"

@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 
 from kvnode.base.codes import Code, Kind
-from kvnode.base.errors import RequestError
+from kvnode.base.errors import KvnodeError, RequestError
 from kvnode.client.client import Client
 from tests.support.corruption import disarm
 from tests.support.live_database import SHARED, wait_flushed
@@ -100,6 +100,27 @@ def test_scrubber_finds_a_flipped_byte(tmp_path: Path) -> None:
     node.stop()
     assert "damaged" in errors[0]
     assert "stored data is damaged" in output and "restore" in output and "CRC" in output
+
+
+@pytest.mark.slow(seconds=5)
+def test_a_damaged_role_grants_nothing_before_the_scrubber_arrives(tmp_path: Path) -> None:
+    node = Node(tmp_path, "--scrub-period=0", "--bcrypt-cost=4")
+    with node, Client(node.endpoint, timeout=60) as client:
+        client.put("/secret", "v")
+        for name in "root", "guest":
+            client.user_add(name, "password")
+            client.role_add(name)
+            client.user_grant_role(name, name)
+        client.role_grant_permission("guest", "READ", "/public/", prefix=True)
+        client.auth_enable()
+    path = database_file(node)
+    path.write_bytes(path.read_bytes().replace(b"/public0", b"/tublic0"))      # one bit
+    with pytest.raises(AssertionError, match="tree auth has a wrong CRC"):
+        node.fsck()
+    with (node, pytest.raises(KvnodeError) as refused,
+          Client(node.endpoint, user="guest", password="password") as client):
+        client.range("/secret")
+    print(refused.value)
 
 
 def test_repeated_crashes_in_the_database_stop_the_node(tmp_path: Path) -> None:

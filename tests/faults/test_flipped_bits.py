@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import subprocess
 import sys
+import tarfile
 from collections.abc import Iterator
 from contextlib import closing
 from pathlib import Path
@@ -22,7 +23,6 @@ from kvnode.storage.log.recover import scan_log
 from kvnode.storage.real_disk import RealDisk
 from kvnode.storage.store import flushed_index
 from tests.cluster.upgrades import kvnode
-from tests.releases.test_releases import Release
 from tests.support.flipped_bits import database_path, flip, regions
 from tests.support.node import CLI
 from tests.support.paths import DATA, ROOT
@@ -31,8 +31,10 @@ from tests.support.paths import DATA, ROOT
 @pytest.fixture
 def layout(tmp_path: Path) -> Iterator[Layout]:
     """This release's recorded directory, which has every kind of data."""
-    release = Release(DATA / __version__.rpartition(".")[0], tmp_path)
-    layout = Layout(str(release.files / "data"), "")
+    with tarfile.open(DATA / __version__.rpartition(".")[0] / "files.tar.xz") as packed:
+        packed.extraction_filter = getattr(tarfile, "data_filter", None)    # since 3.11.4
+        packed.extractall(tmp_path)
+    layout = Layout(str(tmp_path / "data"), "")
     with closing(layout.memtables):
         yield layout
 

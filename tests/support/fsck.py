@@ -89,13 +89,13 @@ def check_index(store: Store, records: dict[tuple[int, int], Record]) -> None:
             assert (stored.entry.deleted, stored.entry.depth) == (
                 record.flags & TOMBSTONE, record.depth)
             entries[key] = (record.main, record.sub)
-        entries = [struct.unpack(">QQI", key)[1:] for key, _ in txn.items(TREE_HIST)]
+        history = [struct.unpack(">QQI", key)[1:] for key, _ in txn.items(TREE_HIST)]
     latest: dict[bytes, tuple[int, int]] = {}
     for place in sorted(records):
         latest[record_key(records[place].kv)] = place
     assert entries == latest, "the index doesn't point to the latest records"
     deep = sorted(place for place, record in records.items() if record.depth == 0)
-    assert sorted(entries) == deep, "history entries and records disagree"
+    assert sorted(history) == deep, "history entries and records disagree"
 
 
 def check_counts(store: Store, model: Mvcc, indexed: set[bytes]) -> None:

@@ -428,5 +428,5 @@ def main(start: Start) -> None:
         if isinstance(error, DiskFullError) or space.low():     # LMDB may report it as EIO
             sys.exit(EXIT_NO_SPACE)
         if applier is None:     # A damaged size looks like a lack of memory, for example.
-            log.error(f"if `kvnode verify` can't open the database either, {REPLACE_MEMBER}")
+            log.error(f"if `kvnode verify` fails on a copy on another machine, {REPLACE_MEMBER}")
         sys.exit(1 if applier else EXIT_FATAL)     # a restart won't help if opening failed
