@@ -5,7 +5,7 @@ thread that works uses CPU time, or wakes up after each read or write. A thread 
 deadlocked or waiting for a hung disk does neither. The watched thread pays nothing for this.
 
 An endless loop looks like work, so activity counts as progress only for BUSY_SECONDS_MAX.
-Callers: server/consensus/liveness, server/heartbeats and storage/flusher.
+Callers: server/consensus/liveness, server/heartbeats, server/start_watch and storage/flusher.
 """
 
 from __future__ import annotations

@@ -15,13 +15,13 @@ from __future__ import annotations
 
 import logging
 import os
-import re
 import threading
 import time
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
 
+from kvnode.base.activity import read_activity
 from kvnode.base.limits import HUNG_SECONDS, QUORUM_WAIT_SECONDS
 from kvnode.server.service_manager import ServiceManager
 
@@ -33,20 +33,18 @@ os.register_at_fork(
     before=_checking.acquire, after_in_parent=_checking.release, after_in_child=_checking.release)
 
 
-def read_activity(pid: int) -> dict[str, list[bytes]]:
-    """Returns the CPU times and the numbers of context switches of a process, by thread id.
+def steps_by_thread(pid: int) -> dict[int, int]:
+    """Returns the `Activity.steps` of each thread of a process, by the thread's id.
 
     It leaves out the calling thread, and those of libzmq, which also run in a process that hangs.
     """
-    activity = {}
+    steps = {}
     with suppress(OSError):     # The process or a thread has just ended.
-        for thread in Path(f"/proc/{pid}/task").iterdir():
-            name, _, fields = (thread / "stat").read_bytes().rpartition(b")")
-            if b"(ZMQbg" not in name and int(thread.name) != threading.get_native_id():
-                user_time, system_time = fields.split()[11:13]
-                switches = re.findall(rb"ctxt_switches:\s*(\d+)", (thread / "status").read_bytes())
-                activity[thread.name] = [user_time, system_time, *switches]
-    return activity
+        for folder in Path(f"/proc/{pid}/task").iterdir():
+            thread, name = int(folder.name), (folder / "comm").read_bytes()
+            if not name.startswith(b"ZMQbg") and thread != threading.get_native_id():
+                steps[thread] = read_activity(thread).steps
+    return steps
 
 
 class StartWatch:
@@ -54,14 +52,14 @@ class StartWatch:
 
     def __init__(self, interval: float) -> None:
         self.interval = interval
-        self.activities: dict[str, dict[str, list[bytes]]] = {}
+        self.activities: dict[str, dict[int, int]] = {}
         self.idle_checks: dict[str, int] = {}
 
     def has_run(self, title: str, pid: int) -> bool:
         """Returns whether the process has run since the last call. A restart does not count."""
         before = self.activities.get(title, {})
-        now = self.activities[title] = read_activity(pid)
-        return not now or (str(pid) in before and now != before)
+        now = self.activities[title] = steps_by_thread(pid)
+        return not now or (pid in before and now != before)
 
     def excuse(self, title: str) -> None:
         """Forgets that a process has made no progress."""
