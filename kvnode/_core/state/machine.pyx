@@ -22,7 +22,7 @@ The state machine keeps these values in TREE_META. Numbers are little-endian u64
                sorted by alarm, member
     "members"  the member table that the caller passes with an entry (net/members)
     "cluster"  cluster id
-    "timeline" the times of the revisions (mvcc/eras); missing before the first one
+    "eras"     the times of the revisions (mvcc/eras); missing before the first one
 
 Each group is first looked up in its session's window. If it was executed before, the stored outcome
 answers it. Otherwise its requests run in order and the outcome is stored. A refused group changes

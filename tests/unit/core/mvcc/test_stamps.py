@@ -133,7 +133,7 @@ def test_revisions_without_a_time_are_never_the_answer() -> None:
 def test_a_clock_that_keeps_jumping_takes_bounded_space_and_gives_no_wrong_answer() -> None:
     pair = written_at(*(NOON - 2 * MINUTE * n for n in range(200)))
     with pair.store.begin_read() as txn:
-        assert len(txn.get(TREE_META, b"timeline") or b"") == 4 + 64 * 24
+        assert len(txn.get(TREE_META, b"eras") or b"") == 4 + 64 * 24
     for time_ms in range(NOON - 400 * MINUTE, NOON + 2 * MINUTE, MINUTE):
         expected = pair.model.mvcc.stamps.revision_at(time_ms, 0)
         merged = NOON - 2 * MINUTE * (200 - 64) <= time_ms <= NOON
