@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import copy
 import inspect
+import os
 import pickle
 import signal
 import subprocess
@@ -37,6 +38,8 @@ def run(url: str, program: str) -> str:
 @pytest.mark.parametrize("fork", [
     "ctypes.PyDLL(None).fork", pytest.param("os.fork", marks=pytest.mark.slow(seconds=10))])
 def test_children_get_their_own_responses(url: str, fork: str) -> None:
+    if fork != "os.fork" and "COVERAGE_PROCESS_CONFIG" in os.environ:
+        pytest.skip("under coverage, Python 3.14 crashes after a fork that it was not told of")
     run(url, f"""
         import ctypes
         client = kvnode.connect(url, timeout=60)

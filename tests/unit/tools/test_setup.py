@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-import re
 import shutil
 import subprocess
 import sys
@@ -38,14 +37,21 @@ def output(tree: Path, *words: str | Path) -> str:
     return done.stdout
 
 
-def compiled(said: str) -> set[str]:
-    return set(re.findall(r"\[\d+/\d+\] Compiling (\S+)", said))
+def compiled_by(tree: Path, *words: str | Path) -> set[str]:
+    """Runs a command, and returns the short names of the extensions that it has compiled."""
+    def built() -> set[tuple[str, int]]:
+        return {(path.name.partition(".")[0], path.stat().st_mtime_ns)
+                for path in tree.glob("build/extensions/**/*.so")}
+
+    before = built()
+    output(tree, *words)
+    return {name for name, _ in built() - before}
 
 
 @pytest.mark.slow(seconds=240)
 def test_make_run_builds_only_what_is_needed_and_only_once(tree: Path) -> None:
     setup, pip = (tree, "sh", "tools/setup.sh", "run"), (tree, ".venv/bin/python", "-m", "pip")
-    assert compiled(output(*setup)) == set(SMALL.values())
+    assert compiled_by(*setup) == {*SMALL, "_cython_runtime"}
     installed = set(output(*pip, "list").split())
     assert {"kvnode", "lmdb"} <= installed and "pytest" not in installed
     assert "kvnode version" in output(tree / "licenses", tree / ".venv/bin/kvnode", "version")
@@ -54,18 +60,18 @@ def test_make_run_builds_only_what_is_needed_and_only_once(tree: Path) -> None:
 
     with open(tree / "kvnode/_core/client/forks.pyx", "a") as source:
         source.write("ADDED = 7\n")
-    assert compiled(output(*setup)) == {SMALL["forks"]}
+    assert compiled_by(*setup) == {"forks"}
     show = f"import {SMALL['forks']} as changed; print(changed.ADDED)"
     assert output(tree, ".venv/bin/python", "-c", show) == "7\n"
 
     # A wheel reuses the extensions, but nothing else that an earlier build left.
     (left,) = tree.glob("build/lib.*/kvnode")
     (left / "deleted.py").touch()
-    assert not compiled(output(*pip, "wheel", "-v", "--no-deps", "--no-build-isolation", "."))
+    assert not compiled_by(*pip, "wheel", "--no-deps", "--no-build-isolation", ".")
     with zipfile.ZipFile(*tree.glob("*.whl")) as wheel:
         names = wheel.namelist()
     assert "kvnode/proto/rpc_pb2.py" in names and "kvnode/deleted.py" not in names
-    assert len([name for name in names if name.endswith(".so")]) == len(SMALL)
+    assert len([name for name in names if name.endswith(".so")]) == len(SMALL) + 1
 
 
 @pytest.mark.slow(seconds=20)
