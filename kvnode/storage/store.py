@@ -23,7 +23,7 @@ from pathlib import Path
 
 from kvnode._core.storage.layered_store import LayeredStore
 from kvnode._core.storage.lmdb_store import DAMAGED, LmdbStore
-from kvnode._core.storage.store_txn import TREE_META
+from kvnode._core.storage.store_txn import TREE_COUNT, TREE_META, ReadTxn
 from kvnode.base.atomic_file import fsync_dir
 from kvnode.base.clock import random_u64
 from kvnode.base.errors import CorruptionError, DiskError
@@ -81,9 +81,7 @@ def open_lmdb(
         on_error.callback(store.close)
         with store.begin_read() as txn:
             index, _ = applied_position(txn)
-            # A lost entry would count as never set, and one of them turns authentication on.
-            if len(dict(txn.items(TREE_META))) != txn.entries(TREE_META):
-                raise CorruptionError("the tree meta has lost an entry", str(folder / DATA))
+            _check_counts(txn, folder / DATA)
         if index < flushed.index:
             text = f"the database is at index {index}, but {flushed.index} was flushed"
             raise CorruptionError(text, str(folder / DATA))
@@ -98,6 +96,16 @@ def _check_length(path: Path, flushed: Flushed) -> None:
     if (size := path.stat().st_size) < flushed.file_bytes:
         text = f"the database is shorter than at its last flush ({flushed.file_bytes} bytes)"
         raise CorruptionError(text, str(path), size)
+
+
+def _check_counts(txn: ReadTxn, path: Path) -> None:
+    """Checks the numbers that would do harm before the scrubber arrives."""
+    # A lost entry would count as never set, and one of them turns authentication on.
+    if len(dict(txn.items(TREE_META))) != txn.entries(TREE_META):
+        raise CorruptionError("the tree meta has lost an entry", str(path))
+    # A size above the quota would raise NOSPACE, which stops the writes of all members.
+    if max(txn.used_bytes(), *map(txn.entries, range(TREE_COUNT))) > path.stat().st_size:
+        raise CorruptionError("the trees count more pages or entries than the file has", str(path))
 
 
 def lock_writer(root: Path) -> FileIO:

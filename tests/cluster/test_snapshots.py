@@ -64,6 +64,7 @@ def test_wiped_member_receives_a_snapshot(cluster: Cluster) -> None:
     cluster.kill()
     shutil.rmtree(wiped.data_dir / "member" / "state")
     shutil.rmtree(wiped.data_dir / "member" / "wal")
+    (wiped.data_dir / "member" / "known-starts").unlink()      # it shows that there was a log
     cluster.start()
     cluster.settle()
     assert generation(wiped) == 2 and not left_over(wiped)

@@ -117,10 +117,10 @@ def test_a_damaged_role_grants_nothing_before_the_scrubber_arrives(tmp_path: Pat
     path.write_bytes(path.read_bytes().replace(b"/public0", b"/tublic0"))      # one bit
     with pytest.raises(AssertionError, match="tree auth has a wrong CRC"):
         node.fsck()
-    with (node, pytest.raises(KvnodeError) as refused,
+    with (node, pytest.raises(KvnodeError),
           Client(node.endpoint, user="guest", password="password") as client):
         client.range("/secret")
-    print(refused.value)
+    node.wait_line("tree auth has a wrong CRC")
 
 
 def test_repeated_crashes_in_the_database_stop_the_node(tmp_path: Path) -> None:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import re
 import subprocess
 import sys
 import tarfile
@@ -15,13 +16,14 @@ import pytest
 from kvnode import __version__
 from kvnode._core.storage.lmdb_store import DAMAGED, LmdbStore
 from kvnode._core.storage.store_txn import TREE_AUTH, TREE_META, TREE_SESSIONS, StoreError
+from kvnode.base.errors import CorruptionError
 from kvnode.server.damage import repair_small_files, small_file_findings
 from kvnode.server.data_directory import record_format, recorded_format
 from kvnode.server.process import Layout
 from kvnode.storage.files import write_checked
 from kvnode.storage.log.recover import scan_log
 from kvnode.storage.real_disk import RealDisk
-from kvnode.storage.store import flushed_index
+from kvnode.storage.store import flushed_index, open_for_write
 from tests.cluster.upgrades import kvnode
 from tests.support.flipped_bits import database_path, flip, regions
 from tests.support.node import CLI
@@ -62,6 +64,14 @@ def test_a_read_never_returns_a_damaged_entry_or_misses_one(tmp_path: Path, tree
                 with store.begin_read() as txn, pytest.raises(StoreError, match=DAMAGED):
                     txn.get(tree, key)
                 flip(path, start + bit // 8, bit % 8)
+
+
+def test_a_damaged_count_of_pages_never_reaches_the_quota(layout: Layout) -> None:
+    path = database_path(Path(layout.state))
+    for name in re.finditer(b"revs(?=\0{4})", path.read_bytes()):
+        flip(path, name.end() + 19, 0)      # 16 million more leaves
+    with pytest.raises(CorruptionError, match="more pages"):
+        open_for_write(layout.state)
 
 
 def test_verify_reports_a_crash_as_damage(layout: Layout) -> None:
