@@ -266,6 +266,14 @@ class Cluster:
             busy = True
         return busy
 
+    def elect(self, member: MemberID) -> Node:
+        """Lets a member win the first election, and returns its node."""
+        self.stabilize()
+        node = self.members[member].node
+        node.campaign()
+        self.stabilize()
+        return node
+
     def stabilize(self, rounds: int = 2000) -> None:
         """Delivers, persists and applies until all members are idle."""
         for _ in range(rounds):

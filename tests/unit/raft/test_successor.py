@@ -26,10 +26,7 @@ FLAWS: dict[str, Callable[[Node, MemberID], object]] = {
 @pytest.fixture
 def leader() -> Node:
     cluster = Cluster(3, 1)
-    cluster.stabilize()
-    node = cluster.members[MemberID(1)].node
-    node.campaign()
-    cluster.stabilize()
+    node = cluster.elect(MemberID(1))
     cluster.cut.add((node.id, LAGGING))
     node.propose(b"a")
     cluster.stabilize()
