@@ -33,7 +33,7 @@ from kvnode.base import versions
 from kvnode.base.codes import Code
 from kvnode.base.config import Config
 from kvnode.base.errors import ConfigError, PeerError
-from kvnode.base.ids import MemberID
+from kvnode.base.ids import MemberID, Term
 from kvnode.base.limits import LEARNERS_JOINING_MAX, MEMBERS_MAX
 from kvnode.base.ports import reachable_zmq_urls
 from kvnode.net.frames import ChangeMember, Frame, MemberChanged, Members
@@ -78,6 +78,7 @@ class MemberRequest:
     send: Callable[[bytes], object] | None = None   # None for this member's own requests
     token: int = 0          # identifies the request to its sender
     author: bytes = b""
+    term: int = 0           # of its entry, once it is in the log
     sent_to: int = 0
     lost: float = 0.0       # when `sent_to` stopped being the leader
     detail: bytes = b""     # of its refusal
@@ -314,8 +315,10 @@ class Membership:
         if not self.leads() or node.term != self.term:
             self.term = node.term if self.leads() else 0
             # Committed changes, even this leader's own removal, are answered once they are applied.
-            for at in [at for at in self.in_log if at > node.log.committed]:
-                self.in_log.pop(at).reply(Code.LEADER_CHANGED)
+            # The next leader may already have committed another entry at the same index.
+            for at, request in list(self.in_log.items()):
+                if at > node.log.committed or not node.log.matches(at, Term(request.term)):
+                    self.in_log.pop(at).reply(Code.LEADER_CHANGED)
         for request in self.sent.values():
             if request.sent_to != node.leader:
                 request.lost = request.lost or self.loop.now
@@ -504,7 +507,7 @@ class Membership:
             log.warning(f"a membership change was refused: {error}")
             return Code.NOT_ENOUGH_STARTED
         try:
-            index, _ = node.propose_configuration(change, context)
+            index, request.term = node.propose_configuration(change, context)
         except LearnerNotReadyError:
             # Raft clears `recent_active` at every election timeout, so the refusal may be brief.
             lag = node.log.last_index - node.progress[change.member].match

@@ -1,0 +1,185 @@
+"""The response to a membership request says what became of it in a real Raft log."""
+
+from __future__ import annotations
+
+from unittest.mock import Mock, patch
+
+import pytest
+
+from kvnode.base.codes import Code
+from kvnode.base.config import Config
+from kvnode.base.errors import ConfigError
+from kvnode.base.ids import MemberID
+from kvnode.net.frames import ChangeMember, MemberChanged, Members
+from kvnode.net.members import Member, MemberOp, encode_members
+from kvnode.net.peer_frames import PeerFrame
+from kvnode.net.peer_header import Incoming
+from kvnode.raft.types import TIMEOUT_NOW, Message
+from kvnode.server.consensus.membership import REQUEST_SECONDS, Membership
+from kvnode.server.process import EXIT_FATAL
+from kvnode.state.members import MemberTable
+from tests.unit.raft.cluster import Cluster
+
+ONE, TWO, THREE = map(MemberID, (1, 2, 3))
+REMOVED = 9
+
+
+def change(op: MemberOp, member: int, url: str = "http://new:1") -> ChangeMember:
+    return ChangeMember(1, op, member, encode_members([Member(member, "", (url,))]))
+
+
+class Leader:
+    """The membership of member 1, which leads. `codes` collects its responses."""
+
+    def __init__(self, voters: int = 3, config: Config | None = None) -> None:
+        self.cluster = Cluster(voters, 1)
+        self.node = self.cluster.elect(ONE)
+        self.codes: list[int] = []
+        self.loop, self.starts, self.end = Mock(now=1.0), Mock(known={}, formats={}), Mock()
+        self.links = Mock(handlers={}, last_seen={TWO: 2.0, THREE: 2.0}, send=self.on_response)
+        self.links.net.reply = self.on_response
+        start = Mock(config=config or Config(), member=ONE, founders=())
+        self.membership = Membership(
+            start, self.loop, self.node, Mock(), [], self.links, self.starts, self.end)
+        rows = [Member(id, f"m{id}", (f"http://m{id}:1",)) for id in self.cluster.members]
+        self.membership.table = MemberTable.of(rows)._replace(removed=frozenset({REMOVED}))
+        self.membership.on_role()
+        self.report_applied()
+
+    def on_response(self, to: object, kind: int, payload: bytes, urgent: bool = False) -> None:
+        self.codes.append(MemberChanged.decode(payload).code)
+
+    def report_applied(self) -> None:
+        self.membership.on_table(Members(self.node.log.committed, b"").encode())
+
+    def ask(self, request: ChangeMember, kind: PeerFrame = PeerFrame.MEMBER_REQUEST) -> None:
+        self.links.handlers[kind](Incoming(TWO, kind, request.encode(), b""))
+        self.membership.turn()
+
+    def depose(self) -> None:
+        """Makes member 2 the leader. Member 1 receives its messages in a single turn."""
+        self.cluster.members[TWO].node.step(Message(TIMEOUT_NOW, TWO, ONE, self.node.term))
+        self.cluster.stabilize()
+        self.cluster.cut.clear()
+        self.cluster.members[TWO].node.tick()
+        self.cluster.stabilize()
+        self.membership.on_role()
+
+
+@pytest.mark.parametrize("replicated", [True, False])
+def test_a_deposed_leader_confirms_only_a_change_that_was_committed(replicated: bool) -> None:
+    """Otherwise the next leader has committed another entry at the change's index."""
+    leader = Leader()
+    if not replicated:
+        leader.cluster.cut = {(ONE, TWO), (ONE, THREE)}
+    leader.ask(change(MemberOp.ADD, 4))
+    index = leader.node.log.last_index
+    leader.cluster.stabilize()
+    leader.depose()
+    leader.membership.on_role()     # a further change of leader
+    leader.report_applied()
+    assert leader.node.log.committed >= index
+    assert (4 in leader.node.configuration.members()) == replicated
+    assert leader.codes == [Code.OK if replicated else Code.LEADER_CHANGED]
+
+
+@pytest.mark.parametrize(("asked", "code"), [
+    (change(MemberOp.ADD, TWO), Code.MEMBER_EXIST),
+    (change(MemberOp.ADD, REMOVED), Code.MEMBER_EXIST),
+    (change(MemberOp.UPDATE, TWO, "http://m3:1"), Code.PEER_URL_EXIST),
+])
+def test_ids_and_addresses_stay_unique(asked: ChangeMember, code: Code) -> None:
+    leader = Leader()
+    leader.ask(asked)
+    assert leader.codes == [code] and leader.node.ready() is None
+
+
+def test_the_last_voter_stays_even_without_the_strict_check() -> None:
+    leader = Leader(1, Config(strict_reconfig_check=False))
+    leader.ask(change(MemberOp.REMOVE, ONE))
+    assert leader.codes == [Code.NOT_ENOUGH_STARTED] and leader.node.ready() is None
+
+
+def test_no_voter_is_added_if_the_new_quorum_has_never_started() -> None:
+    leader = Leader(config=Config(auto_promote=False))
+    rows = [Member(ONE, "m1", ()), Member(TWO, "m2", ()), Member(THREE, "", ())]
+    leader.membership.table = MemberTable.of(rows)
+    leader.ask(change(MemberOp.ADD, 4))
+    assert leader.codes == [Code.NOT_ENOUGH_STARTED] and leader.node.ready() is None
+
+
+def test_a_single_member_that_cannot_listen_stays_single() -> None:
+    leader = Leader(1)
+    leader.links.net, leader.links.set_members.side_effect = None, ConfigError("port in use")
+    leader.ask(change(MemberOp.ADD, 4))
+    assert leader.codes == [Code.UNHEALTHY] and leader.node.ready() is None
+
+
+def test_a_request_that_has_timed_out_is_not_executed_later() -> None:
+    leader = Leader()
+    leader.membership.enqueue(change(MemberOp.REMOVE, THREE), Mock())
+    leader.loop.now += REQUEST_SECONDS + 1
+    leader.membership.turn()
+    assert not leader.membership.requests and leader.node.ready() is None
+
+
+def test_a_second_transfer_does_not_replace_the_first() -> None:
+    leader = Leader()
+    leader.ask(change(MemberOp.MOVE_LEADER, TWO))
+    leader.ask(change(MemberOp.MOVE_LEADER, THREE))
+    assert leader.codes == [Code.TRANSFER_TIMEOUT] and leader.node.transferee == TWO
+
+
+def test_a_joining_node_can_remove_only_a_silent_member() -> None:
+    leader = Leader(config=Config(auto_join=True))
+    leader.links.has_been_silent = lambda member, _: member != TWO
+    for member in (ONE, TWO, THREE):
+        leader.ask(change(MemberOp.REMOVE, member), PeerFrame.JOIN_REQUEST)
+    leader.cluster.stabilize()
+    assert leader.codes == [Code.MEMBER_EXIST] * 2
+    assert leader.node.configuration.voters == (ONE, TWO)
+
+
+@pytest.mark.parametrize("kind", [PeerFrame.MEMBER_REQUEST, PeerFrame.JOIN_REQUEST])
+def test_a_follower_does_not_pass_on_the_request_of_a_peer(kind: PeerFrame) -> None:
+    leader = Leader(config=Config(auto_join=True))
+    leader.depose()
+    leader.ask(change(MemberOp.REMOVE, THREE), kind)
+    assert leader.codes == [Code.LEADER_CHANGED] and not leader.membership.requests
+
+
+def test_a_member_that_is_too_old_stops_but_keeps_its_directory_usable() -> None:
+    leader = Leader()
+    leader.links.handlers[PeerFrame.OLD_VERSION](Incoming(TWO, PeerFrame.OLD_VERSION, b"", b""))
+    leader.end.assert_called_once_with(EXIT_FATAL)
+    leader.starts.files.fence.assert_not_called()
+
+
+def test_a_member_that_finds_an_unknown_start_of_itself_is_fenced() -> None:
+    leader = Leader()
+    leader.membership.start.incarnation = 1     # type: ignore[misc]
+    leader.starts.own().includes.return_value = False
+    leader.report_applied()
+    leader.end.assert_called_once_with(EXIT_FATAL)
+    leader.starts.files.fence.assert_called_once()
+
+
+def test_a_follower_refuses_a_transfer_and_keeps_a_change_that_it_cannot_send() -> None:
+    leader, respond = Leader(), Mock()
+    leader.depose()
+    leader.links.send = Mock(return_value=False)
+    for op in (MemberOp.MOVE_LEADER, MemberOp.REMOVE):
+        leader.membership.enqueue(change(op, THREE), respond)
+    leader.membership.turn()
+    respond.assert_called_once_with(MemberChanged(1, Code.NOT_LEADER).encode())
+    assert [request.op for request in leader.membership.requests] == [MemberOp.REMOVE]
+
+
+def test_a_transfer_that_does_not_finish_times_out() -> None:
+    leader = Leader()
+    leader.ask(change(MemberOp.MOVE_LEADER, TWO))
+    leader.loop.now += leader.membership.timeout + 1
+    with patch.object(leader.membership, "publish"):
+        leader.membership.on_tick()
+    leader.ask(change(MemberOp.MOVE_LEADER, THREE))     # is no longer refused
+    assert leader.codes == [Code.TRANSFER_TIMEOUT] and leader.node.transferee == THREE
