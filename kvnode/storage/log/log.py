@@ -444,8 +444,9 @@ class Log:
         offset, fresh = self.encoder.offset, self.encoder.offset == self._head_end
         head = record_bytes(len(encode_head(self.segments[-1], self.state, 0, 0)))
         sizes: list[int] = []
-        if fresh and offset + record_bytes(lengths[0]) + HEADER_BYTES > self.segment_bytes:
-            self.spares.extend(self.segments[-1].handle, offset + record_bytes(lengths[0]))
+        first_end = offset + record_bytes(lengths[0]) + HEADER_BYTES    # with the mark after it
+        if fresh and first_end > self.segment_bytes:
+            self.spares.extend(self.segments[-1].handle, first_end)
         for n in lengths:
             if not fresh and offset + record_bytes(n) + HEADER_BYTES > self.segment_bytes:
                 sizes.append(head)

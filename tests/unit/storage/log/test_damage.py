@@ -11,12 +11,12 @@ from random import Random
 
 import pytest
 
-from kvnode._core.log.log_records import CLOSED, find_proof
+from kvnode._core.log.log_records import CLOSED, ENTRY, SEGMENT_HEAD, SNAPSHOT, find_proof
 from kvnode.base.errors import CorruptionError
 from kvnode.storage.log import tools
 from kvnode.storage.log.log import Log
-from kvnode.storage.log.recover import close_segments, list_segments, scan_log
-from kvnode.storage.log.state import LogState
+from kvnode.storage.log.recover import close_segments, list_segments, log_owner, scan_log
+from kvnode.storage.log.state import LogState, encode_snapshot
 from tests.support.logs import all_entries, entries, make, reopen, save
 from tests.support.memory_disk import MemDisk, MemFile
 
@@ -383,3 +383,48 @@ def test_dump_and_verify() -> None:
     assert not report.ok and report.result.path == files(disk)[0] and report.result.offset
     assert "backup" in report.text() and not disk.handles
     assert tools.dump(disk, "/wal", io.StringIO()) >= 1
+
+
+def assert_refused_and_unchanged(disk: MemDisk, text: str | None = None) -> None:
+    before = {path: bytes(disk.names[path].data) for path in files(disk)}
+    with pytest.raises(CorruptionError, match=text):
+        reopen(disk)
+    assert {path: bytes(disk.names[path].data) for path in files(disk)} == before
+
+
+@pytest.mark.parametrize(("kind", "body"), [
+    (ENTRY, b"leaves a gap"),
+    (SEGMENT_HEAD, b""),
+    (SNAPSHOT, b"short"),
+    (SNAPSHOT, encode_snapshot(9, b"", 1, "g")[:-1] + b"\xff"),
+])
+def test_a_wrong_record_with_a_right_checksum_is_not_a_torn_tail(kind: int, body: bytes) -> None:
+    disk = MemDisk(lazy=True)
+    log = make(disk)
+    log.encoder.record(kind, 9, 1, body)
+    log.submit()
+    disk.writers[-1].step(sync=False)
+    assert_refused_and_unchanged(disk.crash())
+
+
+def test_a_zeroed_log_is_not_an_empty_log() -> None:
+    """A member that started with it would have forgotten its vote."""
+    disk, path, _, _ = log_with_tail(mark=True)
+    disk.names[path] = MemFile(bytearray(4096), bytearray(4096))
+    assert_refused_and_unchanged(disk, "no readable head")
+    with pytest.raises(CorruptionError):
+        log_owner(disk, "/wal")
+
+
+def test_a_renamed_segment_is_refused() -> None:
+    disk, path, _, _ = log_with_tail(mark=True)
+    disk.rename(path, path.replace(f"-{1:016x}-", f"-{2:016x}-"))
+    assert_refused_and_unchanged(disk, "name does not match")
+
+
+def test_a_head_that_forgets_a_vote_is_refused() -> None:
+    disk = MemDisk()
+    log = make(disk)
+    log.encoder.hard_state(5, 2, 0)     # bypasses the state that the next head repeats
+    save(log, entries(1, 15))
+    assert_refused_and_unchanged(disk.crash(), "differs from the log before it")

@@ -10,6 +10,7 @@ import stat
 import subprocess
 import sys
 from pathlib import Path
+from unittest import mock
 
 import pytest
 
@@ -211,3 +212,13 @@ def test_failed_log_closes(tmp_path: Path) -> None:
     assert log.durable_index == 0
     log.close()
     os.close(good)
+
+
+def test_allocation_reports_a_full_disk_but_not_a_lack_of_support(file: int) -> None:
+    disk = RealDisk()
+    errors = [OSError(errno.EOPNOTSUPP, "unsupported"), OSError(errno.ENOSPC, "full")]
+    with mock.patch("os.posix_fallocate", side_effect=errors):
+        disk.allocate(file, 4096)
+        with pytest.raises(OSError, match="full"):
+            disk.allocate(file, 4096)
+    disk.shutdown()

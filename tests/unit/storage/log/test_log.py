@@ -346,3 +346,35 @@ TestLogMachine = LogMachine.TestCase
 TestLogMachine.settings = settings(
     max_examples=80, stateful_step_count=30
 )
+
+
+@pytest.mark.parametrize("earlier", [0, 1])
+def test_an_entry_larger_than_a_segment_is_written_only_into_reserved_space(earlier: int) -> None:
+    """A failed reservation refuses one entry, but a failed write ends the process."""
+    disk = MemDisk(lazy=True)
+    log = make(disk)
+    log.append(entries(1, earlier))
+    large = entries(earlier + 1, 1, size=20_000)
+    disk.fail("allocate", errno.ENOSPC)
+    assert not log.reserve_space(20_000)
+    with pytest.raises(NoSpaceError):
+        log.append(large)
+    assert log.last_index == earlier
+
+    disk.faults.clear()
+    log.append(large)
+    file = disk.handles[log.segments[-1].handle]
+    reserved = len(file.data)
+    ticket = log.submit()
+    while log.completed() < ticket:
+        disk.writers[-1].step()
+    assert len(file.data) == reserved
+    assert all_entries(reopen(disk.crash(power=True))) == entries(1, earlier) + large
+
+
+@pytest.mark.parametrize("size", [8, 4097])
+def test_an_impossible_segment_size_creates_no_file(size: int) -> None:
+    disk = MemDisk()
+    with pytest.raises(ConfigError, match="multiple of 8"):
+        make(disk, segment_bytes=size)
+    assert not disk.names
