@@ -58,7 +58,7 @@ def current_generation(root: str | Path) -> int | None:
     """Returns the generation that CURRENT names, or None if there is no such file."""
     path = Path(root) / CURRENT
     try:
-        text = path.read_text()
+        text = path.read_bytes()
     except FileNotFoundError:
         return None
     if not text.strip().isdigit():

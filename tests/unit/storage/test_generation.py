@@ -4,16 +4,18 @@ from __future__ import annotations
 
 import select
 import shutil
+from contextlib import closing
 from pathlib import Path
 
 import pytest
 
 from kvnode._core.storage.store_txn import TREE_KEYS
+from kvnode.base.errors import CorruptionError, DiskError
 from kvnode.storage import disk_space
 from kvnode.storage.files import DiskFullError
 from kvnode.storage.generation import GenerationBuilder
-from kvnode.storage.layout import current_generation, generations, set_current
-from kvnode.storage.store import open_for_write
+from kvnode.storage.layout import CURRENT, current_generation, generations, set_current
+from kvnode.storage.store import open_database, open_for_write
 from tests.support.copiers import copiers
 from tests.support.generations import delete
 from tests.support.opened import apply, content
@@ -150,3 +152,36 @@ def test_failed_copy_leaves_the_old_generation_usable(tmp_path: Path) -> None:
         builder.open()
     apply(opened, 2)
     opened.close_clean()
+
+
+@pytest.mark.parametrize("damaged", [b"", b"q\n", b"\xb1\n", "²".encode()])
+def test_a_damaged_current_is_corruption_and_deletes_nothing(
+    tmp_path: Path, damaged: bytes
+) -> None:
+    """Only a CorruptionError lets the other members repair this one."""
+    open_for_write(tmp_path).close()
+    (tmp_path / CURRENT).write_bytes(damaged)
+    with pytest.raises(CorruptionError, match="generation number"):
+        open_for_write(tmp_path)
+    assert generations(tmp_path) == [1]
+
+
+def test_a_reader_creates_no_database(tmp_path: Path) -> None:
+    with pytest.raises(DiskError, match="no generation yet"):
+        open_database(tmp_path)
+    assert not list(tmp_path.iterdir())
+
+
+def test_abandoning_an_open_copy_keeps_the_unflushed_writes(tmp_path: Path) -> None:
+    with closing(open_for_write(tmp_path)) as opened:
+        apply(opened, 1)
+        opened.flusher.flush_now()
+        builder = GenerationBuilder(copiers(), opened)
+        builder.open()
+        apply(opened, 2)
+        expected = content(opened.store)
+        builder.abandon()
+        opened.flusher.flush_now()
+        assert generations(tmp_path) == [1]
+    with closing(open_for_write(tmp_path)) as again:
+        assert content(again.store) == expected
