@@ -38,7 +38,14 @@ from kvnode.base.limits import MIB
 from kvnode.storage import files
 from kvnode.storage.disk_space import DiskSpace, require_space
 from kvnode.storage.flushed import FLUSHED, seal
-from kvnode.storage.layout import DATA, INCOMING, RECEIVED, incoming_folder, remove_folder
+from kvnode.storage.layout import (
+    DATA,
+    INCOMING,
+    RECEIVED,
+    has_snapshot,
+    incoming_folder,
+    remove_folder,
+)
 from kvnode.storage.reserve_file import ReserveFile
 from kvnode.storage.snapshot.file_format import TAIL_BYTES, FileName, Tail, decode_tail
 from kvnode.storage.store import map_bytes
@@ -82,7 +89,7 @@ class IncomingFolder:
             self.path.mkdir(mode=0o700)
             self._save_progress(0)
             fsync_dir(self.root)
-        elif (self.path / FLUSHED).exists():
+        elif has_snapshot(self.root, self.name.index, self.name.term):
             self.received, self.complete = self.name.size, True
             return
         self._fd = private(self.path / DATA, os.O_RDWR | os.O_CREAT)

@@ -18,6 +18,7 @@ from kvnode.base.errors import CorruptionError, DecodeError, DiskError
 from kvnode.storage import disk_space
 from kvnode.storage.generation import GenerationBuilder, install
 from kvnode.storage.layout import (
+    FLUSHED,
     RECEIVED,
     current_generation,
     generations,
@@ -372,3 +373,36 @@ def test_defragmentation_while_receiving_a_snapshot(
     delete(install(opened, 60, 1))
     assert opened.generation == 3 and content(opened.store) == expected
     opened.close()
+
+
+def test_a_database_that_is_older_than_its_tail_claims_is_not_sealed(
+    tmp_path: Path, snapshot: tuple[OutgoingFile, Content]
+) -> None:
+    file, _ = snapshot
+    raw = file.path.read_bytes()
+    tail = decode_tail(raw[-TAIL_BYTES:])._replace(index=61)
+    with closing(IncomingFolder(tmp_path, CLUSTER, file.name._replace(index=61))) as folder:
+        folder.open()
+        folder.write(0, raw[:-TAIL_BYTES] + tail.encode())
+        with pytest.raises(CorruptionError, match="unlike its name"):
+            folder.finish()
+    assert not (folder.path / FLUSHED).exists()
+
+
+def test_a_snapshot_with_a_damaged_seal_is_received_again(
+    tmp_path: Path, snapshot: tuple[OutgoingFile, Content]
+) -> None:
+    """Otherwise Raft would discard its log for a file that can't be installed."""
+    file, _ = snapshot
+    with closing(IncomingFolder(tmp_path, CLUSTER, file.name)) as folder:
+        folder.open()
+        receive(folder, file)
+        folder.finish()
+    (folder.path / FLUSHED).write_bytes(b"damaged")
+    assert not SnapshotFolder(tmp_path, CLUSTER).is_ready(60, 1)
+    with closing(IncomingThread(tmp_path, CLUSTER)) as thread:
+        for event in (("broken", file.name, mock.ANY), ("opened", file.name, 0, False)):
+            thread.begin(file.name)
+            while not (events := thread.poll()):
+                thread.wait_outcome()
+            assert events == [event]
