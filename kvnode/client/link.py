@@ -18,7 +18,13 @@ from typing import Any
 from kvnode._core.client.forks import current_process
 from kvnode.base.backoff import Backoff
 from kvnode.base.codes import Kind
-from kvnode.base.errors import CallerError, PeerError, UnavailableError, UncertainError
+from kvnode.base.errors import (
+    AppliedError,
+    CallerError,
+    PeerError,
+    UnavailableError,
+    UncertainError,
+)
 from kvnode.client.addresses import Addresses
 from kvnode.client.credentials import TOKEN_REFUSED, Credentials, Login
 from kvnode.client.endpoints import Endpoint
@@ -53,6 +59,13 @@ class ConnectionLost(PeerError):
 def uncertain_if(in_doubt: bool, error: Exception) -> Exception:
     """Returns `error`, or an UncertainError with its text if a write may have been executed."""
     return UncertainError(f"{error}; {IN_DOUBT}") if in_doubt else error
+
+
+def conditions_held(applied: AppliedError) -> bool:
+    """Returns whether a transaction succeeded. Errors: UncertainError if that is lost too."""
+    if applied.succeeded is None:
+        raise UncertainError(f"the response is malformed; {IN_DOUBT}") from applied
+    return applied.succeeded
 
 
 def not_done(what: str, error: UncertainError) -> UnavailableError:

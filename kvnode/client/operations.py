@@ -15,7 +15,7 @@ from kvnode.base.errors import AppliedError, LockLostError, RequestError
 from kvnode.base.times import When
 from kvnode.client import messages, results
 from kvnode.client.arguments import public
-from kvnode.client.link import ConnectionLost, Link
+from kvnode.client.link import ConnectionLost, Link, conditions_held
 from kvnode.client.messages import (
     Condition,
     Data,
@@ -109,7 +109,7 @@ class Operations:
         try:
             response = await self._request(Kind.TXN, body, timeout)
         except AppliedError as applied:     # its `succeeded` is about the guard, not the operation
-            if applied.succeeded:
+            if conditions_held(applied):
                 raise AppliedError(applied.revision) from None
             raise LockLostError(guard.name) from None
         if not response.succeeded:

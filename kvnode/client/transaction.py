@@ -15,7 +15,7 @@ from kvnode.base.codes import Code, Kind
 from kvnode.base.errors import AppliedError, RequestError
 from kvnode.client import conditions
 from kvnode.client.arguments import public
-from kvnode.client.link import Link
+from kvnode.client.link import Link, conditions_held
 from kvnode.client.messages import Data, as_bytes, range_request, txn_request
 from kvnode.client.resource import ClientPart
 from kvnode.client.results import KeyValue
@@ -77,8 +77,8 @@ class AsyncTransaction(ClientPart):
         ]
         body = txn_request(unchanged, writes)
         try:
-            response = await self._link.request(Kind.TXN, body, self._timeout)
+            succeeded = (await self._link.request(Kind.TXN, body, self._timeout)).succeeded
         except AppliedError as applied:
-            response = applied
-        if not response.succeeded:
+            succeeded = conditions_held(applied)
+        if not succeeded:
             raise Conflict

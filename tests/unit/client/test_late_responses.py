@@ -4,16 +4,17 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable
+from unittest.mock import patch
 
 import pytest
 from google.protobuf.message import Message
 
 from kvnode.base.codes import Kind
-from kvnode.base.errors import RequestError
+from kvnode.base.errors import RequestError, UnavailableError, UncertainError
 from kvnode.client.credentials import Credentials, Login
 from kvnode.client.endpoints import parse_endpoints
 from kvnode.client.lease import AsyncLease
-from kvnode.client.link import Link, Stream
+from kvnode.client.link import IN_DOUBT, Link, Stream
 from kvnode.client.watch import AsyncWatch, WatchStream
 from kvnode.proto import rpc_pb2 as pb
 
@@ -104,5 +105,15 @@ def test_a_watch_fails_if_the_server_chooses_its_own_ids() -> None:
             member.responses.put_nowait(response)
         with pytest.raises(RequestError, match="grpc-proxy"):
             await reader
+
+    play(case)
+
+
+def test_a_lease_whose_grant_is_in_doubt_was_not_opened() -> None:
+    async def case(member: Member) -> None:
+        with (patch.object(member, "call", side_effect=UncertainError(f"late; {IN_DOUBT}")),
+              pytest.raises(UnavailableError, match=r"not opened: late$")):
+            await AsyncLease(member, TTL, 0, None, None).open()
+        assert not member.tasks
 
     play(case)

@@ -1,0 +1,160 @@
+"""A write is done, not done or unknown, also after rare errors. The test plays the member."""
+
+from __future__ import annotations
+
+import asyncio
+import struct
+from collections.abc import Awaitable, Callable
+from contextlib import closing, nullcontext
+from unittest.mock import AsyncMock, Mock, patch
+
+import pytest
+
+from kvnode.base.codes import Code, Kind
+from kvnode.base.errors import (
+    AppliedError,
+    LockLostError,
+    RequestError,
+    UnavailableError,
+    UncertainError,
+)
+from kvnode.base.protocol import VERSION, Opcode
+from kvnode.client.async_client import AsyncClient
+from kvnode.client.conditions import mod_revision
+from kvnode.client.credentials import Credentials, Login
+from kvnode.client.endpoints import parse_endpoints
+from kvnode.client.link import ConnectionLost
+from kvnode.client.lock import AsyncLock
+from kvnode.client.native_link import NativeLink
+from kvnode.client.transaction import AsyncTransaction, Conflict
+from kvnode.net.native import decode_header, encode_message
+from kvnode.proto.kvnodepb_pb2 import HelloOk
+
+
+class Member:
+    """Replaces the connections of a native link. `sent` has the opcodes of the link's messages."""
+
+    def __init__(self, login: Login) -> None:
+        endpoints = parse_endpoints("tcp://127.0.0.1:1,tcp://127.0.0.1:2")
+        self.link = NativeLink(endpoints, Credentials(), login)
+        self.link.loop.time = lambda: 1.0       # type: ignore[method-assign]
+        self.sent: list[int] = []
+
+    def connect(
+        self, endpoint: object, address: object, keys: object,
+        on_message: Callable[[bytes], None], on_lost: Callable[[ConnectionLost], None],
+    ) -> Mock:
+        self.on_message, self.on_lost = on_message, on_lost
+        return Mock(send=lambda message: self.sent.append(decode_header(message).opcode),
+                    last_sent=1.0, last_received=1.0, last_piece=0.0)
+
+    async def settle(self) -> None:
+        for _ in range(10):
+            await asyncio.sleep(0)
+
+    async def put(self) -> asyncio.Task[bytes]:
+        write = asyncio.create_task(self.link.call(Kind.PUT, b"\n\1k"))
+        await self.settle()
+        return write
+
+    async def respond(self, opcode: Opcode, body: bytes) -> None:
+        self.on_message(encode_message(opcode, body))
+        await self.settle()
+
+    async def accept(self, session: int, version: int = VERSION) -> None:
+        hello = HelloOk(version=version, session=session, window=8, leader=1)
+        await self.respond(Opcode.HELLO_OK, hello.SerializeToString())
+
+
+def play(case: Callable[[Member], Awaitable[None]], login: Login | None = None) -> None:
+    async def main() -> None:
+        member = Member(login or Login())
+        with (patch("kvnode.client.native_link.NativeConnection", member.connect),
+              closing(member.link)):
+            await case(member)
+
+    asyncio.run(main())
+
+
+@pytest.mark.parametrize("code", [Code.STOPPED, Code.OUTCOME_UNKNOWN])
+def test_a_sent_write_is_not_repeated_in_a_new_session(code: Code) -> None:
+    async def case(member: Member) -> None:
+        write = await member.put()
+        await member.accept(session=7)
+        await member.respond(Opcode.ERROR, struct.pack("<I", code))
+        await member.accept(session=8)
+        assert isinstance(write.exception(), UncertainError)
+        assert member.sent.count(Opcode.REQUESTS) == 1
+
+    play(case)
+
+
+def test_a_member_with_another_protocol_receives_no_write() -> None:
+    async def case(member: Member) -> None:
+        write = await member.put()
+        await member.accept(session=7, version=VERSION + 1)
+        member.link.close()
+        await member.settle()
+        assert isinstance(write.exception(), UnavailableError)
+        assert member.sent == [Opcode.HELLO] * 2
+
+    play(case)
+
+
+def test_a_failed_token_function_leaves_only_the_sent_write_in_doubt() -> None:
+    error = OSError("no token")
+
+    async def case(member: Member) -> None:
+        sent = await member.put()
+        await member.accept(session=7)
+        member.on_lost(ConnectionLost("expired", Code.INVALID_AUTH_TOKEN))
+        watch = asyncio.create_task(member.link.stream(Kind.WATCH))
+        unsent = await member.put()
+        assert isinstance(sent.exception(), UncertainError)
+        assert unsent.exception() is watch.exception() is error
+
+    play(case, Login(token=Mock(side_effect=["token", error])))
+
+
+@pytest.mark.parametrize(("code", "error"), [
+    (Code.COMPACTED, Conflict), (Code.PERMISSION_DENIED, RequestError)])
+def test_a_refused_read_repeats_a_transaction_only_after_a_compaction(
+    code: Code, error: type[Exception]
+) -> None:
+    transaction = AsyncTransaction(Mock(request=AsyncMock(side_effect=RequestError(code))), None)
+    with pytest.raises(error):
+        asyncio.run(transaction.get("k"))
+
+
+@pytest.mark.parametrize(("succeeded", "error"), [
+    (True, None), (False, Conflict), (None, UncertainError)])
+def test_a_transaction_whose_response_is_lost_is_repeated_only_if_it_failed(
+    succeeded: bool | None, error: type[Exception] | None
+) -> None:
+    link = Mock(request=AsyncMock(side_effect=AppliedError(5, succeeded)))
+    transaction = AsyncTransaction(link, None)
+    transaction.put("k", "v")
+    with pytest.raises(error) if error else nullcontext():
+        asyncio.run(transaction._commit())
+
+
+@pytest.mark.parametrize(("succeeded", "error"), [
+    (True, AppliedError), (False, LockLostError), (None, UncertainError)])
+def test_a_guarded_write_whose_response_is_lost_is_not_done_only_if_the_guard_failed(
+    succeeded: bool | None, error: type[Exception]
+) -> None:
+    client = Mock(_request=AsyncMock(side_effect=AppliedError(5, succeeded)))
+    with pytest.raises(error):
+        asyncio.run(AsyncClient._guarded(client, Mock(condition=mod_revision("l") == 1), b"", None))
+
+
+@pytest.mark.parametrize(("cause", "error"), [
+    (UncertainError("late"), UnavailableError), (RequestError(Code.NO_SPACE), RequestError)])
+def test_a_lock_whose_key_is_refused_or_in_doubt_is_not_held(
+    cause: Exception, error: type[Exception]
+) -> None:
+    lock = AsyncLock(Mock(), "l", 10, None)
+    attempts = [RequestError(Code.LEASE_NOT_FOUND), cause]      # an expired lease is replaced
+    with patch.object(lock, "_enqueue", side_effect=attempts), pytest.raises(error) as raised:
+        asyncio.run(lock._compete(None))
+    assert cause in (raised.value, raised.value.__cause__) and not lock.held
