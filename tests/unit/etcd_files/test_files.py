@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import gzip
 import random
+from contextlib import closing
 from pathlib import Path
 
 import pytest
@@ -235,3 +236,9 @@ def test_a_snapshot_discards_a_log_that_conflicts_with_it(tmp_path: Path, term: 
     ]:
         path.write_bytes(log_of(*old, *later))
         assert [e.data for e in read_log(tmp_path, 2, received_term).entries] == expected
+
+
+def test_a_restore_does_not_invent_a_revision_that_the_file_lacks(tmp_path: Path) -> None:
+    with (closing(LmdbStore(tmp_path, 1 << 28)) as store, opened(database(keys=3)) as file,
+          pytest.raises(CallerError, match="revision 5 is not in")):
+        fill_store(store, file, upto=5)

@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+import fcntl
 import json
 import random
 import shutil
 import struct
+from contextlib import closing
 from pathlib import Path
 from typing import Any
 
@@ -13,9 +15,15 @@ import pytest
 
 from kvnode._core.bytes.crc32c import crc32c
 from kvnode._core.etcd_files.bolt_writer import build
+from kvnode._core.storage.store_txn import TREE_META
+from kvnode.base.errors import CallerError, CorruptionError
+from kvnode.base.limits import MEMBERS_MAX
 from kvnode.base.protobuf_wire import encode_fields
 from kvnode.cli.main import run
 from kvnode.client.client import Client
+from kvnode.etcd_files.member import EtcdMember
+from kvnode.storage.store import open_database
+from tests.support.etcd_logs import log_of
 from tests.support.hostile import MALFORMED_URLS, PEER_URLS
 from tests.support.node import Node
 from tests.support.random_protobuf import damage
@@ -57,8 +65,8 @@ def intact() -> Buckets:
     }
 
 
-def migrate(buckets: Buckets, *flags: str) -> int:
-    """Writes an etcd data directory, migrates it, and returns the exit status."""
+def write_directory(buckets: Buckets) -> None:
+    """Writes the etcd data directory `etcd`."""
     log, crc = b"", 0
     for kind, data in [(1, message(1, 9)), *((2, entry) for entry in buckets.pop(b"log").values())]:
         record = message(kind, crc := crc32c(data, crc), data)
@@ -68,6 +76,11 @@ def migrate(buckets: Buckets, *flags: str) -> int:
         path = Path("etcd/member") / name
         path.parent.mkdir(parents=True, exist_ok=True)
         path.write_bytes(data)
+
+
+def migrate(buckets: Buckets, *flags: str) -> int:
+    """Writes an etcd data directory, migrates it, and returns the exit status."""
+    write_directory(buckets)
     return run(["migrate", "--source-data-dir=etcd", *flags])
 
 
@@ -91,6 +104,7 @@ def empty_folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
 @pytest.mark.parametrize(("bucket", "key", "value"), [
     (b"meta", b"consistent_index", b"\xff" * 9),
     (b"meta", b"term", u64(HUGE)),
+    (b"meta", b"confState", b"[]"),
     (b"meta", b"scheduledCompactRev", revision(HUGE)),
     (b"key", revision(0), message(b"k")),
     (b"key", revision(2**63 - 1), message(b"k")),
@@ -123,6 +137,7 @@ def empty_folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     (b"kvnode_users", b"ual", b"\xff" * 4),
     (b"kvnode_users", b"ual", b"\1"),
     (b"log", b"7", message(0, 1, 7)),
+    (b"log", b"7", message(2, 2, 7)),
     (b"log", b"7", message(0, HUGE, 7)),
     (b"log", b"7", message(0, 2, 7, encode_fields([(1200, message(b"\xff"))]))),
     (b"log", b"7", message(1, 2, 7, message(0, 3, 5, member()))),
@@ -156,3 +171,72 @@ def test_random_damage_is_refused_or_harmless() -> None:
         if migrate(buckets, f"--data-dir={seed}") == 0:
             use(str(seed))
             shutil.rmtree(str(seed))
+
+
+@pytest.mark.parametrize(("flag", "text"), [
+    ("--source-data-dir=etcd/../etcd", "different members"),
+    ("--source-wal-dir=missing", "not an etcd data directory"),
+    ("--source-wal-dir=.", "no etcd log"),
+    ("--name=stranger", "exactly one of the members"),
+    ("--wal-dir=new", "can't hold the log"),
+])
+def test_a_wrong_flag_creates_nothing(
+    capfd: pytest.CaptureFixture[str], flag: str, text: str
+) -> None:
+    assert migrate(intact(), "--data-dir=new", flag) != 0
+    assert text in capfd.readouterr().err and not Path("new").exists()
+
+
+def test_a_running_etcd_is_refused() -> None:
+    write_directory(intact())
+    with open("etcd/member/snap/db") as database:
+        fcntl.flock(database, fcntl.LOCK_EX)
+        with pytest.raises(CallerError, match="running etcd"):
+            EtcdMember("etcd")
+
+
+def test_too_many_members_are_refused() -> None:
+    buckets = intact()
+    buckets[b"members"] |= {b"%x" % id: member(id=id) for id in range(3, 3 + MEMBERS_MAX)}
+    write_directory(buckets)
+    with pytest.raises(CallerError, match="the limit is"):
+        EtcdMember("etcd")
+
+
+@pytest.mark.parametrize(("number", "index", "text"), [
+    (0, 0, "does not name its cluster"), (1, 7, "does not follow"), (2, 7, "is missing")])
+def test_a_segment_of_another_log_is_refused(number: int, index: int, text: str) -> None:
+    write_directory(intact())
+    Path(f"etcd/member/wal/{number:016}-{index:016}.wal").write_bytes(log_of())
+    with pytest.raises(CorruptionError, match=text):
+        EtcdMember("etcd")
+
+
+def migrated_revision(buckets: Buckets) -> int:
+    assert migrate(buckets) == 0
+    store, _ = open_database("default.kvnode/member/state")
+    with closing(store), store.begin_read() as txn:
+        return int.from_bytes((txn.get(TREE_META, b"rev") or b"")[:8], "little")
+
+
+def test_a_snapshot_that_etcd_had_not_installed_yet_is_migrated() -> None:
+    newer = intact()
+    newer[b"meta"][b"consistent_index"] = u64(9)
+    newer[b"key"][revision(7)] = message(b"k", 2, 7, 3, b"v")
+    write_directory(newer)
+    Path("etcd/member/snap/db").rename(f"etcd/member/snap/{9:016}.snap.db")
+    assert migrated_revision(intact()) == 7
+
+
+@pytest.mark.parametrize(("user", "auth_revision", "executed"), [
+    (b"al", 4, True), (b"al", 3, False), (b"deleted", 4, False), (b"bo", 4, False), (b"", 0, False),
+])
+def test_a_write_that_etcd_would_refuse_is_not_replayed(
+    user: bytes, auth_revision: int, executed: bool
+) -> None:
+    buckets = intact()
+    buckets[b"auth"][b"authEnabled"] = b"\1"
+    buckets[b"authUsers"][b"bo"] = message(b"bo", b"hash", b"r")
+    put = encode_fields([(4, message(b"k2", b"v")), (100, message(1, user, auth_revision))])
+    buckets[b"log"][b"6"] = message(0, 2, 6, put)
+    assert migrated_revision(buckets) == 3 + executed

@@ -7,17 +7,19 @@ from collections.abc import Callable, Iterator
 from functools import partial
 from itertools import count
 from pathlib import Path
-from unittest.mock import Mock
+from unittest.mock import Mock, patch
 
 import pytest
 
 from kvnode._core.state.machine import Machine
 from kvnode.base.codes import Code
 from kvnode.base.config import Config
+from kvnode.base.errors import DiskError
 from kvnode.base.limits import KIB
-from kvnode.net.frames import Feed, Fetch, Frame
+from kvnode.net.frames import Feed, Fetch, Frame, Install
 from kvnode.server.applier import defrag
 from kvnode.server.applier.applier import Applier
+from kvnode.storage.files import DiskFullError
 from kvnode.storage.generation import GenerationBuilder
 from kvnode.storage.store import open_for_write
 from tests.oracle.requests import Compact, Delete, Group, Put, Request
@@ -193,3 +195,33 @@ def test_writes_wait_for_the_copier_but_not_for_ever(
         else:
             busy.loop.now += ALLOWANCE_BYTES / defrag.COPY_BYTES_PER_SECOND_MIN
         assert busy.write(puts()) == 0
+
+
+def test_freeing_continues_after_a_full_disk(busy: Busy) -> None:
+    busy.write(puts())
+    busy.write(puts())
+    busy.compact()
+    busy.loop.now += 60     # recent writes would throttle it
+    with patch.object(busy.applier.state, "free", side_effect=DiskFullError("full")):
+        assert busy.applier.freeing.on_idle()
+    assert busy.machine.freed_revision < busy.machine.revision
+    while busy.applier.freeing.on_idle():
+        pass
+    assert busy.machine.freed_revision == busy.machine.revision
+
+
+def test_a_write_that_fails_on_a_damaged_disk_is_not_repeated(busy: Busy) -> None:
+    transaction = Mock(side_effect=DiskError("I/O error"))
+    with pytest.raises(DiskError, match="I/O error"):
+        busy.applier.state.write(transaction)
+    transaction.assert_called_once()
+
+
+def test_a_repeated_install_is_confirmed_and_keeps_the_later_entries(busy: Busy) -> None:
+    busy.write(puts())
+    busy.feed(puts())
+    with patch.object(busy.applier.consensus, "send") as send:
+        busy.applier.on_consensus(Frame.INSTALL, Install(1, 1).encode())
+    send.assert_called_once_with(Frame.INSTALLED, Install(1, 1).encode())
+    busy.turn()
+    assert busy.machine.applied_index == 2

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import errno
+import socket
 from collections.abc import Iterator
 from contextlib import closing
 from functools import partial
@@ -15,7 +16,7 @@ from kvnode.base.codes import Code
 from kvnode.net.frames import SnapshotMade
 from kvnode.raft.codec import encode_entries
 from kvnode.server.applier.defrag import Defragmenter
-from kvnode.server.applier.open_state import OpenState
+from kvnode.server.applier.open_state import MustWaitError, OpenState
 from kvnode.server.applier.snapshots import SnapshotCopier
 from kvnode.server.loop import Loop
 from kvnode.storage import generation
@@ -127,3 +128,42 @@ def test_a_snapshot_includes_the_memtable_and_replaces_an_earlier_request(opened
     run(loop, opened)
     assert [(made.file, made.index) for made in reports] == [(7, 0), (8, 1)]
     assert len(list((opened.root / "outgoing").iterdir())) == 1
+
+
+def test_the_copy_takes_only_the_entries_that_follow_it() -> None:
+    state, new, builder, done = Mock(), Mock(), Mock(), Mock()
+    state.machine.applied_index, new.machine.applied_index = 7, 5
+    new.opened.flusher.disk_full, new.apply.side_effect = None, MustWaitError
+    defrag = Defragmenter(
+        state, Mock(now=0.0), Mock(), Mock(), Mock(), bool, [done], builder=builder, new=new)
+    for index in (5, 7):
+        defrag.on_fetched(encode_entries([(index, 1, 0, b"")]))
+    new.apply.assert_not_called()
+    defrag.on_fetched(encode_entries([(6, 1, 0, b"")]))
+    assert not defrag.finishing and not done.called, "the entry has to be repeated"
+    defrag.on_fetched(b"")      # the log was cut
+    defrag.on_fetched(encode_entries([(6, 1, 0, b"")]))
+    assert done.call_args.args[0] == Code.UNAVAILABLE
+    assert new.apply.call_count == 1 and builder.abandon.called and not builder.switch.called
+
+
+@pytest.mark.parametrize("listens", [False, True])
+def test_a_snapshot_without_a_copier_is_reported_and_leaves_no_file(
+    opened: Opened, monkeypatch: pytest.MonkeyPatch, listens: bool
+) -> None:
+    monkeypatch.chdir(opened.root)      # a socket's path must be short
+
+    def new_copy(opened: Opened, file: int, send_rate: int) -> SnapshotCopy:
+        with socket.socket(socket.AF_UNIX, socket.SOCK_SEQPACKET) as supervisor:
+            supervisor.bind("copiers")
+            if listens:
+                supervisor.listen()
+            return SnapshotCopy("copiers", 1, 0, opened, file, send_rate)
+
+    loop = Loop()
+    send = Mock(side_effect=lambda *_: loop.stop())
+    SnapshotCopier(opened, loop, Mock(send=send), new_copy).start(7, 0)
+    run(loop, opened)
+    made = SnapshotMade.decode(send.call_args.args[1])
+    assert (made.file, made.index) == (7, 0) and made.failure
+    assert not list((opened.root / "outgoing").iterdir())

@@ -1,4 +1,4 @@
-"""A received snapshot is protected from other transfers until it is installed."""
+"""Only a whole snapshot is installed, and a failed transfer is reported to Raft once."""
 
 from __future__ import annotations
 
@@ -7,10 +7,16 @@ from pathlib import Path
 from typing import Any
 from unittest.mock import Mock
 
-from kvnode.net.frames import Install
-from kvnode.net.peer_frames import Chunk
+import pytest
+
+from kvnode.base.config import Config
+from kvnode.net.frames import Frame, Install, SnapshotMade
+from kvnode.net.peer_frames import Chunk, ChunkAck, ChunkState
+from kvnode.raft.errors import CompactedError
+from kvnode.raft.types import Role
 from kvnode.server.consensus.snapshots import SnapshotTransfers
 from kvnode.storage.log.state import LogState
+from kvnode.storage.snapshot.file_format import FileName
 from kvnode.storage.snapshot.folder import SnapshotFolder
 from kvnode.storage.snapshot.receive import IncomingFolder
 from tests.support.snapshot_files import CLUSTER, create_snapshot, receive
@@ -47,3 +53,116 @@ def test_a_newer_snapshot_waits_for_an_installation_from_before_a_restart(tmp_pa
         assert survives_an_offer(transfers)
         transfers.on_installed(Install(index, term).encode())
         assert not survives_an_offer(transfers)
+
+
+NAME = FileName(60, 1, 5, 1000)
+OFFER = Mock(snapshot=Mock(index=60, term=1))
+
+
+@pytest.fixture
+def transfers() -> Any:
+    """Transfers with a mocked disk, network and Raft."""
+    node, folder = Mock(role=Role.LEADER, released=10), Mock()
+    node.snapshot_at.return_value = OFFER.snapshot
+    folder.outgoing.return_value.name = NAME
+    return SnapshotTransfers(
+        Mock(config=Config()), Mock(clock_us=int), node, Mock(first_index=1), Mock(handlers={}),
+        Mock(quarantined=False), Mock(), folder)
+
+
+def report_made(transfers: Any) -> None:
+    transfers.on_made(SnapshotMade(transfers.making, 60, 1, NAME.size).encode())
+
+
+def report_received(transfers: Any, *outcome: object) -> None:
+    transfers.on_chunk(2, Chunk(*NAME, 0, 0, 0, b""))
+    transfers.thread.poll.return_value = [("opened", NAME, NAME.size, False), outcome]
+    transfers.on_disk_events()
+
+
+def assert_failed_once(transfers: Any) -> None:
+    transfers.on_tick()
+    transfers.node.report_snapshot.assert_called_once()
+    call = transfers.node.report_snapshot.call_args
+    assert (*call.args, *call.kwargs.values()) == (2, False)
+    transfers.node.send_snapshot.assert_not_called()
+    assert transfers.keep_from(100) == 100, "the log can be cut again"
+
+
+@pytest.mark.parametrize("fault", ["copy", "applier", "compacted", "open"])
+def test_a_file_that_cannot_be_created_is_deleted_and_reported(transfers: Any, fault: str) -> None:
+    transfers.want([2])
+    file = transfers.making
+    if fault == "copy":
+        transfers.on_made(SnapshotMade(file, failure=b"full").encode())
+    elif fault == "applier":
+        transfers.on_applier_gone()
+    elif fault == "compacted":
+        transfers.node.snapshot_at.side_effect = CompactedError("gone")
+        report_made(transfers)
+    else:
+        transfers.folder.outgoing.side_effect = OSError("gone")
+        report_made(transfers)
+    transfers.folder.remove_outgoing.assert_called_once_with(file)
+    assert_failed_once(transfers)
+
+
+@pytest.mark.parametrize("state", [ChunkState.WANTED, ChunkState.UNWANTED])
+def test_an_unreadable_or_unwanted_file_is_reported(transfers: Any, state: ChunkState) -> None:
+    file = transfers.folder.outgoing.return_value
+    file.read.side_effect = OSError("I/O error")
+    transfers.want([2])
+    report_made(transfers)
+    probe = Chunk.decode(transfers.members.send.call_args.args[2])
+    transfers.on_ack(2, ChunkAck(*NAME[:3], 0, 0, probe.round, state))
+    assert_failed_once(transfers)
+    assert file.remove.called == (state == ChunkState.WANTED)
+
+
+def test_a_file_of_an_earlier_process_is_not_sent(transfers: Any) -> None:
+    transfers.want([2])
+    other = transfers.making ^ 1
+    transfers.on_made(SnapshotMade(other, 60, 1, NAME.size).encode())
+    transfers.folder.remove_outgoing.assert_called_once_with(other)
+    assert transfers.making and not transfers.members.send.called
+
+
+def test_a_deposed_leader_keeps_no_log_for_its_transfers(transfers: Any) -> None:
+    transfers.want([2])
+    report_made(transfers)
+    assert transfers.keep_from(100) == 60
+    transfers.node.role = Role.FOLLOWER
+    transfers.on_tick()
+    assert transfers.keep_from(100) == 100
+
+
+def test_raft_sees_a_snapshot_only_while_its_file_is_whole(transfers: Any) -> None:
+    assert not transfers.may_step(OFFER)
+    report_received(transfers, "broken", NAME, "damaged")
+    assert not transfers.may_step(OFFER)
+    report_received(transfers, "finished", NAME._replace(file=6))
+    assert not transfers.may_step(OFFER)
+    report_received(transfers, "finished", NAME)
+    assert not transfers.may_step(Mock(snapshot=Mock(index=60, term=2)))
+    assert transfers.may_step(OFFER)
+    transfers.counters.get.return_value = 60    # the applied index
+    transfers.on_tick()
+    transfers.thread.discard.assert_not_called()
+    transfers.turn_ended()      # Raft has declined it
+    transfers.on_tick()
+    assert transfers.thread.discard.called and not transfers.may_step(OFFER)
+
+
+@pytest.mark.parametrize(("floor", "committed", "matches", "installs"), [
+    (60, 60, True, True), (61, 70, True, False), (50, 59, True, False), (50, 70, False, False)])
+def test_a_repair_installs_only_a_snapshot_of_the_committed_log(
+    transfers: Any, floor: int, committed: int, matches: bool, installs: bool
+) -> None:
+    report_received(transfers, "finished", NAME)
+    transfers.applier.configure_mock(quarantined=True, floor=floor)
+    transfers.node.log = Mock(committed=committed, matches=lambda *_: matches)
+    assert transfers.may_step(OFFER)
+    transfers.turn_ended()
+    sent = [call.args for call in transfers.applier.send.mock_calls]
+    assert sent == ([(Frame.INSTALL, Install(60, 1).encode())] if installs else [])
+    assert transfers.wanted(100) != installs

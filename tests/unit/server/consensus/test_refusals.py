@@ -1,0 +1,82 @@
+"""Proposals and messages that consensus refuses never reach the log."""
+
+from __future__ import annotations
+
+from unittest.mock import Mock
+
+import pytest
+
+from kvnode._core.codec.envelope import build_batch
+from kvnode.base import versions
+from kvnode.base.codes import Kind
+from kvnode.base.errors import DecodeError
+from kvnode.base.ids import Index, MemberID, Term
+from kvnode.net.peer_frames import PeerFrame
+from kvnode.net.peer_header import Incoming
+from kvnode.raft.codec import encode_message
+from kvnode.raft.errors import CompactedError, LogLostError
+from kvnode.raft.types import HEARTBEAT, Message
+from kvnode.server.consensus.consensus import Consensus
+from kvnode.server.consensus.entry_path import EntryPath
+from kvnode.server.consensus.proposals import Proposals
+from kvnode.server.consensus.startup import LogReader
+from tests.support.logs import entries, make, save
+from tests.support.memory_disk import MemDisk
+from tests.unit.raft.cluster import Cluster
+
+ONE, TWO, THREE = map(MemberID, (1, 2, 3))
+BATCH = build_batch([{"requests": [(Kind.PUT, b"\n\1k")]}])
+
+
+@pytest.mark.parametrize("batch", [b"", BATCH[:-1], bytes([versions.FORMAT + 1]) + BATCH[1:]])
+def test_a_forwarded_batch_that_would_stop_the_appliers_is_refused(batch: bytes) -> None:
+    proposals = Proposals()
+    with pytest.raises(DecodeError):
+        proposals.add_forwarded(batch)
+    assert not proposals.waiting
+
+
+def test_a_proposal_waits_for_a_busy_leader_but_not_for_a_full_disk() -> None:
+    cluster, wal, proposals = Cluster(3, 1, uncommitted_bytes_max=10), Mock(), Proposals()
+    node = cluster.elect(ONE)
+    path = EntryPath(node, wal, Mock(), Mock(), Mock(), Mock(), int)
+    index, _ = node.propose(bytes(10))
+    proposals.add(None, BATCH)
+    assert path.propose(proposals) == [] and proposals.waiting
+    cluster.stabilize()
+    wal.reserve_space.return_value = False
+    assert path.propose(proposals) == [(None, BATCH)]
+    assert not proposals.waiting and node.log.last_index == index
+
+
+def test_a_busy_follower_drops_proposals() -> None:
+    cluster, proposals = Cluster(3, 1, uncommitted_bytes_max=10), Proposals()
+    cluster.elect(ONE)
+    node = cluster.members[TWO].node
+    node.propose(bytes(10))
+    proposals.add(None, BATCH)
+    EntryPath(node, Mock(), Mock(), Mock(), Mock(), Mock(), int).forward(proposals)
+    assert not proposals.waiting and node.forwarding == [bytes(10)]
+
+
+@pytest.mark.parametrize(("sender", "error"), [(ONE, LogLostError), (THREE, DecodeError)])
+def test_only_the_leader_itself_can_fence_a_member_for_lost_entries(
+    sender: MemberID, error: type[Exception]
+) -> None:
+    cluster = Cluster(3, 1)
+    cluster.elect(ONE)
+    consensus = Mock(node=cluster.members[TWO].node, members=Mock(admitted={ONE, THREE}))
+    message = Message(HEARTBEAT, TWO, ONE, Term(2), commit=Index(9), commit_term=Term(2))
+    frame = Incoming(sender, PeerFrame.MESSAGE, encode_message(message), b"")
+    with pytest.raises(error):
+        Consensus.on_raft_message(consensus, frame)
+    assert consensus.starts.files.fence.called == (sender == ONE)
+
+
+def test_raft_learns_that_entries_were_cut() -> None:
+    """It then sends a snapshot. Any other error would end the leader."""
+    wal = make(MemDisk())
+    save(wal, entries(1, 40))
+    wal.cut(30)
+    with pytest.raises(CompactedError):
+        LogReader(wal).entries(Index(1), Index(41), 1000)
