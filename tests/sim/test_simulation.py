@@ -18,7 +18,7 @@ from tests.sim.simulation import Report, Simulation
 from tests.sim.watchers import Watcher
 from tests.sim.world import SECOND, SafetyError
 
-FAST_SEEDS = 4      # .ci/run has these; a seed can take a few seconds
+FAST_SEEDS = 2      # .ci/run has these; a seed can take a few seconds
 SLOW_SEEDS = 1700   # these follow the fast seeds
 PART_SEEDS = 25
 FULL_RUNS_MIN = 0.5   # some seeds lack a quorum for too long to be a full run

@@ -29,8 +29,8 @@ def forget_sessions(patch: Callable[[type, str, object], None]) -> None:
     keep = Pending.take
     seen: dict[tuple[int, int], tuple[int, int]] = {}
 
-    def take(pending: Pending, bytes_max: int) -> tuple[list[Entry], int]:
-        batch, size = keep(pending, bytes_max)
+    def take(pending: Pending, *limits: int) -> tuple[list[Entry], int]:
+        batch, size = keep(pending, *limits)
         return [without_repeats(entry, seen) for entry in batch], size
 
     patch(Pending, "take", take)

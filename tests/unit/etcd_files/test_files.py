@@ -68,7 +68,7 @@ def test_random_states_survive_export_and_import(tmp_path: Path, seed: int) -> N
     found, expected = contents(stores[1]), contents(stores[0])
     for state in (found, expected):
         state["meta"].pop(b"hash")       # type: ignore[attr-defined]
-        state["meta"].pop(b"timeline")       # type: ignore[attr-defined]
+        state["meta"].pop(b"eras")       # type: ignore[attr-defined]
         state["meta"].pop(b"stored", None)       # type: ignore[attr-defined]
         state["meta"].setdefault(b"alarms", b"")     # type: ignore[attr-defined]
     assert found == expected

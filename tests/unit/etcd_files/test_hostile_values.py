@@ -27,6 +27,7 @@ from tests.support.etcd_logs import log_of
 from tests.support.hostile import MALFORMED_URLS, PEER_URLS
 from tests.support.node import Node
 from tests.support.random_protobuf import damage
+from tests.support.process import free_ports
 from tests.support.waiting import wait_until
 
 HUGE = 2**64 - 1
@@ -86,7 +87,9 @@ def migrate(buckets: Buckets, *flags: str) -> int:
 
 def use(folder: str) -> None:
     """Checks that a node works with this data directory."""
-    with Node(Path(folder).absolute()) as node, Client(node.endpoint, timeout=30) as client:
+    (peer_port,) = free_ports(1)        # it listens for the member that was removed
+    node = Node(Path(folder).absolute(), f"--listen-peer-urls=http://127.0.0.1:{peer_port}")
+    with node, Client(node.endpoint, timeout=30) as client:
         before = node.process_ids()
         client.compact(client.put(b"k", b"new").header.revision)
         assert client.get(b"k").value == b"new" and list(client.snapshot())

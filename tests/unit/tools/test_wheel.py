@@ -109,6 +109,7 @@ def test_the_wheel_has_every_file(dist: Path) -> None:
     with zipfile.ZipFile(wheel) as archive:
         names = {re.sub(r"\.cpython-.*\.so$", ".pyx", name) for name in archive.namelist()
                  if not name.endswith("/")}
+    names.remove("kvnode/_core/_cython_runtime.pyx")    # this extension has no source file
     info = f"kvnode-{__version__}.dist-info/"
     assert {name for name in names if not name.startswith((info, "kvnode.libs/"))} == {
         name for name in files_in("kvnode") if not name.endswith((".pxd", ".h"))}
