@@ -231,3 +231,25 @@ def test_failed_log_closes(tmp_path: Path) -> None:
     assert log.durable_index == 0
     log.close()
     os.close(good)
+
+
+def test_a_torn_tail_is_no_truncation_without_fallocate(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def unsupported(*_: int) -> None:
+        raise OSError(errno.EOPNOTSUPP, "as with musl on NFS 3")
+
+    monkeypatch.setattr(os, "posix_fallocate", unsupported)
+    log = Log.create(RealDisk(), str(tmp_path), LogState(1, 1), segment_bytes=4096, spares=0)
+    for index, size in enumerate([3000, 2000, 10], 1):
+        log.append([(index, 1, 0, bytes(size))])
+        ticket = log.submit()
+        while log.completed() < ticket:
+            select.select([log], [], [], 1)
+    path, end = log.segments[1].path, log.encoder.offset
+    log.close()
+    with open(path, "r+b") as file:     # A power cut loses the mark.
+        os.pwrite(file.fileno(), bytes(16), end)
+    log = Log.open(RealDisk(), str(tmp_path), segment_bytes=4096)
+    assert log.last_index == 3
+    log.close()
