@@ -66,7 +66,7 @@ def restore_current(root: Path) -> None:
     """Writes CURRENT again if it is missing or damaged, and only one generation is complete.
 
     That one was current, because a generation stays complete until CURRENT names another.
-    Errors: CorruptionError if there are several.
+    Errors: CorruptionError if there are several, or if another one has been in use.
     """
     with suppress(CorruptionError):
         if current_generation(root) is not None:
@@ -76,6 +76,12 @@ def restore_current(root: Path) -> None:
         raise CorruptionError(
             f"{root / CURRENT} is missing or damaged, and there are several generations: move all "
             f"away but the one that was in use, or {REPLACE_MEMBER}")
+    for number in set(generations(root)) - set(complete):
+        # It may have been current, and a start would delete it as an interrupted build.
+        if (folder_of(root, number) / USE_LOCK).exists():
+            raise CorruptionError(
+                f"{root / CURRENT} is missing or damaged, and generation {number} has no file "
+                f"{FLUSHED}: move it away if another one was in use, or {REPLACE_MEMBER}")
     if complete:
         log.warning(f"{root / CURRENT} was missing or damaged, and is written again")
         set_current(root, complete[0])

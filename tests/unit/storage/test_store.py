@@ -159,6 +159,21 @@ def test_a_missing_current_file_is_restored_but_never_guessed(tmp_path: Path) ->
         open_for_write(tmp_path)
 
 
+@pytest.mark.parametrize("has_another", [False, True])
+def test_a_database_that_lost_its_small_files_is_kept(tmp_path: Path, has_another: bool) -> None:
+    opened = open_for_write(tmp_path)
+    if has_another:
+        env_store.create_generation(tmp_path, 2, 1 << 20)
+    apply(opened, 1)
+    opened.close_clean()
+    before = (opened.folder / "data.mdb").read_bytes()
+    (tmp_path / "CURRENT").unlink()
+    (opened.folder / "flushed").unlink()
+    with pytest.raises(CorruptionError, match="generation 1 has no file flushed"):
+        open_for_write(tmp_path)
+    assert (opened.folder / "data.mdb").read_bytes() == before
+
+
 def test_truncated_map_is_refused(tmp_path: Path) -> None:
     opened = open_for_write(tmp_path, **QUIET)
     for index in range(1, 20):
