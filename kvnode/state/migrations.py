@@ -15,6 +15,7 @@ Invariants:
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable
 from functools import partial
 
@@ -28,6 +29,9 @@ Migration = Callable[[WriteTxn], None]
 
 MIGRATIONS: dict[int, Migration] = {}
 """By the format that they lead to. A format needs none if old data stays valid."""
+
+# The stores raise a DiskError for these too, but the migration is their cause.
+_INVALID_WRITE = re.compile("key is empty or longer|append of a key|append to a tree")
 
 
 class MigrationError(KvnodeError):
@@ -47,9 +51,9 @@ def migrations_between(old: MemberTable, new: MemberTable) -> list[Migration]:
 def _migrate(format: int, txn: WriteTxn) -> None:
     try:
         MIGRATIONS[format](txn)
-    except (DiskError, MemoryError):
-        raise
     except Exception as error:
+        if isinstance(error, DiskError | MemoryError) and not _INVALID_WRITE.search(str(error)):
+            raise
         raise MigrationError(f"the migration to format {format} failed: {error!r}") from error
 
 

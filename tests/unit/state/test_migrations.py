@@ -8,14 +8,14 @@ from pathlib import Path
 import pytest
 
 from kvnode._core.state.machine import Machine
-from kvnode._core.storage.store_txn import TREE_META, ReadTxn, WriteTxn
+from kvnode._core.storage.store_txn import TREE_META, TREE_REVS, ReadTxn, WriteTxn
 from kvnode.base import versions
 from kvnode.base.errors import NewerFormatError
 from kvnode.net.frames import ENTRY
 from kvnode.raft.types import ENTRY_CONFIGURATION
 from kvnode.server.applier.open_state import MustWaitError, OpenState
 from kvnode.state.members import MemberTable
-from kvnode.state.migrations import MIGRATIONS, migrations_between
+from kvnode.state.migrations import MIGRATIONS, Migration, MigrationError, migrations_between
 from kvnode.storage.flusher import Policy
 from kvnode.storage.store import open_for_write
 from tests.ext.memory_store import MemStore
@@ -86,3 +86,21 @@ def test_a_rehearsal_leaves_nothing(
         state.apply([(1, 1, memoryview(ENTRIES[0]))], False)
         with opened.store.begin_read() as txn:
             assert txn.get(TREE_META, b"seen") is None and state.machine.revision == 2
+
+
+@pytest.mark.parametrize("bypasses", [False, True])
+@pytest.mark.parametrize("migration", [
+    lambda txn: txn.put(TREE_META, bytes(512), b""),
+    lambda txn: txn.append(TREE_META, b"a", b""),
+    lambda txn: txn.append(TREE_REVS, b"\0", b""),
+])
+def test_an_invalid_write_is_the_migrations_fault(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, migration: Migration, bypasses: bool
+) -> None:
+    monkeypatch.setattr(versions, "FORMAT", 91)
+    monkeypatch.setitem(MIGRATIONS, 91, migration)
+    migrations = migrations_between(MemberTable(format=90), MemberTable(format=91))
+    with closing(open_for_write(tmp_path)) as opened:
+        machine = Machine(opened.store.base if bypasses else opened.store, 1, 1)
+        with pytest.raises(MigrationError):
+            machine.apply(b"".join(ENTRIES), False, None, {2: migrations})
