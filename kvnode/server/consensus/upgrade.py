@@ -42,7 +42,7 @@ from kvnode.state.migrations import migrations_between
 
 RESEND_SECONDS = 0.2
 RESPONSE_SECONDS = 3.0      # for one round; a gateway gives up after at least 5
-PASSED_SECONDS = 60.0       # a good rehearsal counts this long, because it may outlast its round
+RESULT_SECONDS = 60.0       # a rehearsal counts this long, because it may outlast its round
 FAILURE_BYTES_MAX = 300
 
 
@@ -76,7 +76,7 @@ class Upgrade:
         self.applier = applier
         self.rehearsing: Rehearsal | None = None    # the last one that was sent to the applier
         self.rehearsed: Rehearsal | None = None     # the applier's last response
-        self.rehearsed_at = 0.0
+        self.counts_until = 0.0                     # until then, it answers later rounds too
         self.in_force = versions.FORMAT_FIRST
         self.round: _Round | None = None
         self.rounds = 0
@@ -117,17 +117,20 @@ class Upgrade:
         """Return the result of a rehearsal, or have the applier run it once."""
         if question.format > versions.FORMAT:
             return replace(question, failure=b"it runs the old version")
-        if (last := self.rehearsed) and last.format == question.format:
-            has_passed = not last.failure and self.loop.now < self.rehearsed_at + PASSED_SECONDS
-            if has_passed or _answers(last, question):
-                return replace(question, failure=last.failure[:FAILURE_BYTES_MAX])
+        last, is_recent = self.rehearsed, self.loop.now < self.counts_until
+        if last and last.format == question.format and (is_recent or _answers(last, question)):
+            if last.failure:    # Only this round gets it, because the data may be corrected.
+                self.counts_until = 0.0
+            self.rehearsed = replace(question, failure=last.failure[:FAILURE_BYTES_MAX])
+            return self.rehearsed
         if self.rehearsing != question and self.applier.send(Frame.REHEARSE, question.encode()):
             self.rehearsing = question
         return None
 
     def on_rehearsed(self, payload: bytes) -> None:
         """Handle the applier's REHEARSED frame."""
-        self.rehearsed, self.rehearsed_at = Rehearsal.decode(payload), self.loop.now
+        self.rehearsed = Rehearsal.decode(payload)
+        self.counts_until = self.loop.now + RESULT_SECONDS
 
     # --- on the leader --------------------------------------------------------------------------
 

@@ -157,3 +157,16 @@ def test_a_slow_rehearsal_counts_for_a_prompt_repetition(
     three.busy = {2}
     three.loop.now += pause
     assert (three.finish("second") == Verdict(NEW)) == counts
+
+
+@pytest.mark.parametrize("member", [1, 2])
+def test_a_slow_rehearsal_that_fails_is_reported_once(three: Three, member: int) -> None:
+    three.patch.setitem(MIGRATIONS, NEW, print)
+    three.failures, three.busy = {member: b"why"}, {member}
+    assert "has not ended its rehearsal" in three.finish().refusal
+    three.busy = set()
+    three.end_rehearsals()
+    three.busy = {member}
+    assert "failed its rehearsal: why" in three.finish("second").refusal
+    three.failures, three.busy = {}, set()
+    assert three.finish("third") == Verdict(NEW)
