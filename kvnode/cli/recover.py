@@ -34,13 +34,14 @@ def recover(args: Args) -> None:
     usable = []
     for path in args.positional:
         try:
-            usable.append(quorum_recovery.read_survivor(path, args.force))
+            usable.append(quorum_recovery.read_survivor(path))
         except KvnodeError as error:
             report(f"{path}: not usable: {error}")
     if not usable:
         raise Fault("no directory can be used", hint="give the data directory of a stopped member")
     # Raft would elect the member whose log ends with the highest term, then the highest index.
-    best, *others = sorted(usable, key=lambda s: (s.last_term, s.last_index), reverse=True)
+    best, *others = sorted(
+        usable, key=lambda s: (s.last_term, s.last_index, not s.fenced), reverse=True)
     present = {s.member for s in usable}
     if len(present) < len(usable) or any(s.cluster != best.cluster for s in others):
         ids = ", ".join(f"{s.path} is member {s.member:x} of cluster {s.cluster:x}" for s in usable)
@@ -55,6 +56,9 @@ def recover(args: Args) -> None:
             EXIT_ARGS, "start them as they are. If their addresses have changed, or their data "
             "differ, use --force (see docs/operations.md)",
         )
+    if best.fenced and not args.force:
+        raise Fault(f"{best.path} has the most recent log, but it is fenced: {best.fenced}",
+                    hint="to use it all the same, add --force")
     for s in (best, *others):
         fate = "continues" if s is best else "fenced"
         write_line(

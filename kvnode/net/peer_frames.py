@@ -103,6 +103,13 @@ def starts_of(incarnation: int) -> int:
     return incarnation >> _START_BITS
 
 
+def with_start(starts: bytes, incarnation: int) -> bytes:
+    """Returns these random numbers with that of `incarnation` in its place. Zeros fill a gap."""
+    at = (starts_of(incarnation) - 1) * START_BYTES
+    number = incarnation.to_bytes(8, "big")[-START_BYTES:]
+    return starts[:at].ljust(at, b"\0") + number + starts[at + START_BYTES :]
+
+
 def is_older_copy(incarnation: int, known: int) -> bool:
     """Returns whether `incarnation` is neither `known` nor a later start. Its directory was then
     copied before the known start, and lacks the votes and entries acknowledged since."""

@@ -22,10 +22,11 @@ from contextlib import ExitStack, closing, contextmanager, suppress
 from pathlib import Path
 from typing import NamedTuple
 
+from kvnode._core.storage.store_txn import TREE_META
 from kvnode.base.errors import CallerError
 from kvnode.base.ids import MemberID
 from kvnode.base.limits import MIB
-from kvnode.net.peer_frames import Started, incarnation_after
+from kvnode.net.peer_frames import START_BYTES, Started, incarnation_after, with_start
 from kvnode.raft.configuration import (
     Change,
     ChangeType,
@@ -41,13 +42,15 @@ from kvnode.raft.errors import ConfigurationRefusedError
 from kvnode.raft.types import ENTRY_CONFIGURATION
 from kvnode.server.consensus.starts import StartFiles
 from kvnode.server.data_directory import lock_log, log_folder, open_data_dir, refuse_etcd_dir
-from kvnode.server.identity import fence, read_identity_file
+from kvnode.server.identity import fence, read_identity_file, write_identity_file
 from kvnode.server.process import Layout
+from kvnode.state.members import MemberTable
+from kvnode.storage.flushed import applied_position
 from kvnode.storage.layout import restore_current
 from kvnode.storage.log.log import Log
 from kvnode.storage.quarantine import QUARANTINE_FILE, read_quarantine
 from kvnode.storage.real_disk import RealDisk
-from kvnode.storage.store import flushed_index
+from kvnode.storage.store import flushed_index, open_database
 
 _USE_SNAPSHOT = ("if no other member survived, save its data with `kvnode snapshot save "
                  "--data-dir`, and restore that")
@@ -140,8 +143,8 @@ def _last_configuration(wal: Log) -> Configuration:
     return configuration
 
 
-def read_survivor(path: str, force: bool = False) -> Survivor:
-    """Reads a stopped member's directory. With `force`, it may be fenced as an old copy.
+def read_survivor(path: str) -> Survivor:
+    """Reads a stopped member's directory, which may be fenced as an old copy.
 
     Errors: KvnodeError if it can't be used.
     """
@@ -151,9 +154,8 @@ def read_survivor(path: str, force: bool = False) -> Survivor:
             raw = read_identity_file(layout)
             name, member, cluster = raw["name"], int(raw["member"], 16), int(raw["cluster"], 16)
             fenced = raw.get("fenced", "")
-            if fenced and not (force and raw["old_copy"]):
-                remedy = "to use it all the same, add --force" if raw["old_copy"] else _USE_SNAPSHOT
-                raise CallerError(f"it is fenced: {fenced}; {remedy}")
+            if fenced and not raw["old_copy"]:
+                raise CallerError(f"it is fenced: {fenced}; {_USE_SNAPSHOT}")
             if member not in _last_configuration(wal).members():
                 raise CallerError(f"member {member:x} was removed from its cluster, or had not "
                                   f"finished joining it; {_USE_SNAPSHOT}")
@@ -166,6 +168,25 @@ def read_survivor(path: str, force: bool = False) -> Survivor:
         raise CallerError(f"it is not a member's data directory ({error})") from None
 
 
+def _adopt_published_starts(layout: Layout, wal: Log, survivor: Survivor) -> None:
+    """Adds the starts in the survivor's own member table to its identity, which may lack them.
+
+    Otherwise that table would fence the directory again.
+    """
+    with closing(open_database(layout.state)[0]) as database, database.begin_read() as txn:
+        tables = [MemberTable.decode(txn.get(TREE_META, b"members") or b"")]
+        applied, _ = applied_position(txn)
+    for _, _, kind, data in entries_after(wal, max(applied, wal.first_index - 1)):
+        if kind == ENTRY_CONFIGURATION:
+            tables.append(tables[-1].apply(decode_change(data)))
+    starts = survivor.starts
+    for table in tables:
+        if (row := table.members.get(survivor.member)) and row.starts:
+            starts = with_start(starts, row.starts)
+    raw = read_identity_file(layout)
+    write_identity_file(layout, raw | {"starts": starts.hex(" ", START_BYTES)})
+
+
 def recover(best: Survivor, others: Iterable[Survivor]) -> int:
     """Fences the others, then makes `best` the only member. Returns the index of that entry.
 
@@ -173,10 +194,13 @@ def recover(best: Survivor, others: Iterable[Survivor]) -> int:
     """
     why = (f"the cluster was recovered from member {best.member:x} ({best.name}): remove this "
            "directory, and add the member again")
+    layout = Layout(os.path.abspath(best.path), "")
     with stopped_log(best.path) as wal:
+        if best.fenced:
+            _adopt_published_starts(layout, wal, best)
         for other in others:
             fence(Layout(os.path.abspath(other.path), ""), why)
         index = become_sole_member(wal, best.member)
         if best.fenced:     # Only now, because its votes can no longer harm the old cluster.
-            fence(Layout(os.path.abspath(best.path), ""), "")
+            fence(layout, "")
         return index

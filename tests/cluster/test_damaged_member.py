@@ -241,6 +241,38 @@ def test_wrong_starts_fence_nobody_and_recover_lifts_a_wrong_fence(tmp_path: Pat
             assert client.range("k").kvs[0].value == b"v"
 
 
+@pytest.mark.slow(seconds=20)
+def test_recover_keeps_the_newest_log_although_its_own_table_fenced_it(tmp_path: Path) -> None:
+    with serving(Cluster(tmp_path, 3)) as cluster:
+        behind, best, _ = cluster.nodes
+        member = str(cluster.status(best).header.member_id)
+        identity = best.data_dir / "member/identity.json"
+        backup = identity.read_bytes()
+        for _ in range(3):
+            best.stop()
+            best.start()
+        wait_until(lambda: cluster.starts(best).get(member) == 4, "the start is published")
+        behind.stop()
+        with Client(best.endpoint, timeout=60) as client:
+            client.put("k", "v")
+        cluster.stop()
+        identity.write_bytes(backup)
+        with pytest.raises(RuntimeError, match="is an older copy"):
+            best.start()
+
+        words = "recover", "--yes", behind.data_dir, best.data_dir
+        refused = kvnode(*words)
+        assert refused.status and "add --force" in refused.err
+        assert kvnode(*words, "--force").status == 0
+        cluster.nodes = [best]
+        best.start()
+        grow(cluster, "new")
+        best.stop()
+        best.start()
+        with Client(cluster.nodes[1].endpoint, timeout=60) as client:
+            assert client.range("k").kvs[0].value == b"v"
+
+
 @pytest.mark.slow(seconds=30)
 def test_the_scrubber_accuses_no_healthy_member(tmp_path: Path) -> None:
     """Its slices alternate with writes, flushes, compaction, freeing and defragmentation."""
