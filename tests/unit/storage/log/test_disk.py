@@ -242,3 +242,25 @@ def test_allocation_reports_a_full_disk_but_not_a_lack_of_support(file: int) -> 
         with pytest.raises(OSError, match="full"):
             disk.allocate(file, 4096)
     disk.shutdown()
+
+
+def test_a_torn_tail_is_no_truncation_without_fallocate(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def unsupported(*_: int) -> None:
+        raise OSError(errno.EOPNOTSUPP, "as with musl on NFS 3")
+
+    monkeypatch.setattr(os, "posix_fallocate", unsupported)
+    log = Log.create(RealDisk(), str(tmp_path), LogState(1, 1), segment_bytes=4096, spares=0)
+    for index, size in enumerate([3000, 2000, 10], 1):
+        log.append([(index, 1, 0, bytes(size))])
+        ticket = log.submit()
+        while log.completed() < ticket:
+            select.select([log], [], [], 1)
+    path, end = log.segments[1].path, log.encoder.offset
+    log.close()
+    with open(path, "r+b") as file:     # A power cut loses the mark.
+        os.pwrite(file.fileno(), bytes(16), end)
+    log = Log.open(RealDisk(), str(tmp_path), segment_bytes=4096)
+    assert log.last_index == 3
+    log.close()
