@@ -19,6 +19,7 @@ Invariants:
   7. While a disk is full, only writes that can't add data are proposed.
   8. Under a memory limit, a delete that can't fit is refused. Other deletes, and revokes, count as
      scans by their share of the memory. So those that reach the log together fit together.
+     They wait for their estimate, and a turn begins estimates only for ESTIMATES_NS.
 
 envelope.pyx describes the layout of groups and results.
 """
@@ -67,6 +68,8 @@ cdef enum:
     RELEASE_MAX = 100            # waiting requests released per client and turn
     ARENA_KEEP_REQUEST_BYTES = 65536     # a decoded Txn is up to 36 times its size
     DELETES_PART = 4             # of the memory: other gateways add to the same entry
+    NEEDS_ESTIMATE = 1 << 30     # in the flags of a waiting write
+    ESTIMATES_NS = 2_000_000
     SHORTAGE_ALL = 2             # storage/disk_space.Shortage
 
 cdef size_t overhead_bytes = GRPC_OVERHEAD_BYTES
@@ -112,6 +115,16 @@ cdef uint64_t memory_for(Proposer proposer, uint32_t user, int kind, kv_slice bo
     if body.n > ARENA_KEEP_REQUEST_BYTES:
         kv_arena_free(&proposer.arena)
     return size
+
+
+cdef bint charge_deletes(Proposer proposer, Waiting *w) except -1:
+    """Adds a write's share of the memory to its scans. Returns False if it must be refused."""
+    cdef kv_slice body = kv_slice(w.body.data(), w.body.size())
+    cdef uint64_t memory = memory_for(proposer, w.ref.user, w.kind, body)
+    cdef uint64_t memory_max = proposer.delete_bytes_max, scans_max = proposer.scans_max
+    cdef uint64_t scans = w.flags - NEEDS_ESTIMATE
+    w.flags = min(scans + memory * DELETES_PART * scans_max // memory_max, scans_max)
+    return memory <= memory_max or w.kind == KIND_LEASE_REVOKE      # a lease would expire anyway
 
 
 cdef size_t summary_bytes(const uint8_t *p, size_t n) noexcept nogil:
@@ -226,16 +239,13 @@ cdef class Proposer:
         cdef uint64_t shortage = shortage_of(self.counters)
         if shortage and (shortage == SHORTAGE_ALL or may_add_data(kind, p, n, &self.arena)):
             return CODE_NO_SPACE
-        cdef uint64_t memory, memory_max = self.delete_bytes_max
-        if memory_max and (kind == KIND_LEASE_REVOKE or (shape.scans and kind != KIND_PUBLISH)):
-            memory = memory_for(self, ref.user, kind, kv_slice(p, n))
-            if memory > memory_max and kind != KIND_LEASE_REVOKE:   # a lease would expire anyway
-                return CODE_DELETE_TOO_LARGE
-            shape.scans += memory * DELETES_PART * self.scans_max // memory_max
         cdef int scans = min(shape.scans, <size_t> self.scans_max)
         if kind in (KIND_TXN_BATCH, KIND_PUBLISH) and shape.writes == 0:
             scans = self.scans_max       # it needs no write permission, so it always runs alone
-        if (self.accounts.of(ref).waiting.size()
+        may_delete = kind == KIND_LEASE_REVOKE or (shape.scans != 0 and kind != KIND_PUBLISH)
+        if self.delete_bytes_max and may_delete:
+            self.accounts.wait(ref, kind, scans | NEEDS_ESTIMATE, origin, p, n)
+        elif (self.accounts.of(ref).waiting.size()
                 or not self.add_write(ref[0], kind, origin, p, n, scans)):
             self.accounts.wait(ref, kind, scans, origin, p, n)
         return CODE_OK
@@ -278,39 +288,54 @@ cdef class Proposer:
     def release_waiting(self) -> bool:
         """Starts the waiting requests of clients that have space again. Call it after each turn.
 
-        Returns whether any request was started.
+        Returns whether another turn is needed.
         """
         cdef MemoryAccounts accounts = self.accounts
         cdef vector[Account *] todo, served
+        cdef vector[RequestHandle] too_large
         cdef Waiting *w
         cdef int _
-        cdef bint started = False
+        cdef bint progressed = False, estimated, needs_estimate
+        cdef uint64_t estimates_until = 0
         accounts.turn += 1
         self.scans_wait = False
         todo.swap(accounts.backlogged)
         for a in todo:
             scans_before = self.open_scans
+            estimated = False
             for _ in range(<int> RELEASE_MAX):
                 if a.waiting.empty() or accounts.full(a):
                     break
                 w = &a.waiting.front()
                 if self.writers.of(&w.ref).alive(&w.ref):
+                    needs_estimate = (w.flags & NEEDS_ESTIMATE) != 0
+                    if needs_estimate:
+                        progressed = True
+                        if estimates_until == 0:
+                            estimates_until = meter_now_ns() + ESTIMATES_NS
+                        elif meter_now_ns() > estimates_until:
+                            break
                     if w.kind == KIND_RANGE:
                         self.queue.enqueue(&w.ref, w.flags, w.body.data(), w.body.size())
+                    elif needs_estimate and not charge_deletes(self, w):
+                        too_large.push_back(w.ref)
                     elif not self.add_write(w.ref, w.kind, &w.origin, w.body.data(), w.body.size(),
                                             w.flags):
                         break
-                    started = True
+                    progressed = True
+                    estimated |= needs_estimate
                 accounts.pop_waiting(a)
             if a.waiting.empty():
                 accounts.unref(a)
-            elif self.open_scans > scans_before:
+            elif estimated or self.open_scans > scans_before:
                 served.push_back(a)
             else:
                 accounts.backlogged.push_back(a)
         for a in served:
             accounts.backlogged.push_back(a)
-        return started
+        for ref in too_large:       # last, because a response may close its client's account
+            self.writers.of(&ref).refuse(&ref, CODE_DELETE_TOO_LARGE)
+        return progressed
 
     def close(self, int code, bint serializable=True) -> None:
         """Refuses new requests with `code`; 0 accepts them again. With `serializable`, serializable

@@ -48,6 +48,7 @@ class Site:
         for request in requests:
             self.clients.send(self.applier.gateway.proposer, request.kind, request.encode(),
                               user, 0, 0, lambda code, *_: codes.append(code))
+        self.applier.gateway.pump()     # this turn makes the estimates
         self.applier.turn()
         return codes
 
@@ -79,6 +80,14 @@ def test_large_deletes_get_an_entry_each(site: Site, second: Request) -> None:
     assert codes == [Code.OK]
     site.applier.turn()
     assert codes == [Code.OK] * 2
+
+
+def test_a_flood_of_estimates_holds_up_no_turn(site: Site) -> None:
+    codes = site.run(*[BOTH] * 400)
+    assert 0 < len(codes) < 400
+    for _ in range(400):
+        site.applier.gateway.pump()
+    assert codes == [Code.DELETE_TOO_LARGE] * 400
 
 
 def test_a_user_without_permission_learns_no_size(site: Site, store: MemStore) -> None:
