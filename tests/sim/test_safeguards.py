@@ -231,10 +231,11 @@ def test_a_false_silence_refuses_a_change_only_while_it_lasts() -> None:
         assert remove(other) == Code.OK
 
 
-def test_leases_expire_although_their_keys_cannot_be_counted() -> None:
+@pytest.mark.parametrize("error", [DiskError("replaced"), OSError("too many open files")])
+def test_leases_expire_although_their_keys_cannot_be_counted(error: Exception) -> None:
     with calm() as sim:
         sim.wait(0.5)
-        sim.first.consensus.leases.read_database = read = Mock(side_effect=DiskError("replaced"))
+        sim.first.consensus.leases.read_database = read = Mock(side_effect=error)
         for lease in range(1, 6):
             sim.write(LeaseGrant(lease, 2))
         sim.until(lambda: not sim.has_lease(), 3)

@@ -174,7 +174,7 @@ class LeaseKeeper:
         try:
             with closing(self.read_database()) as store, store.begin_read() as txn:
                 return count_fitting(txn, leases, keys_max)
-        except DiskError:       # the applier may be enlarging or replacing the database
+        except (DiskError, OSError):    # the applier may be enlarging or replacing the database
             return 0
 
     def _close_database(self) -> None:
