@@ -172,7 +172,7 @@ def _run(name: str, words: list[str]) -> int:
     found = load(name)
     if isinstance(found, Command):
         return found(name, words)
-    at = _command_at(words, [flag for command in found.values() for flag in command.flags])
+    at = _command_at(words, _flags_of(name))
     if "" in found and (at is None or words[at] not in found.keys() - {""}):
         return found[""](name, words)
     if at is None:
@@ -205,14 +205,24 @@ def _command_after_own_flags(words: list[str]) -> int | None:
     from kvnode.base.config_loading import is_flag
 
     def is_for_node(word: str) -> bool:
-        return is_flag(word.lstrip("-").partition("=")[0])
+        return word.startswith("-") and is_flag(word.lstrip("-"))
 
-    for at, (before, word) in enumerate(pairwise(words), 1):
-        follows_flag = before.startswith("-") and "=" not in before
-        is_value = follows_flag and (is_for_node(before) or is_for_node(words[0]))
-        if word in COMMANDS and not is_value:
+    named = [at for at, (before, word) in enumerate(pairwise(words), 1)
+             if word in COMMANDS and not is_for_node(before)]
+    for at in named:
+        if _command_at(words, _flags_of(words[at]), known_only=True) == at:
             return at
-    return None
+    # A flag is unknown, as in `--endpoint HOST get a`. After a node's flag, it may have a value.
+    if named and is_for_node(words[0].partition("=")[0]):
+        named = [at for at in named if not re.fullmatch("-[^=]*", words[at - 1])]
+    return named[0] if named else None
+
+
+def _flags_of(name: str) -> list[Flag]:
+    """Returns the flags of a command, or of all its subcommands."""
+    found = load(name)
+    commands = [found] if isinstance(found, Command) else found.values()
+    return [flag for command in commands for flag in command.flags]
 
 
 def _command_at(
