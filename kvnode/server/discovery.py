@@ -28,6 +28,7 @@ from kvnode.base.backoff import Backoff
 from kvnode.base.clock import random_fraction
 from kvnode.base.config import Config
 from kvnode.base.errors import ConfigError, UnavailableError, UncertainError
+from kvnode.base.limits import QUORUM_WAIT_SECONDS
 from kvnode.base.ports import SCHEMES, Address, has_tls, parse_url
 from kvnode.net import srv
 
@@ -38,6 +39,7 @@ if TYPE_CHECKING:
 log = logging.getLogger("supervisor")
 
 BACKOFF = Backoff(0.3, 30.0)
+LOG_AGAIN_SECONDS = 30.0
 
 
 class Found(NamedTuple):
@@ -111,7 +113,7 @@ def by_service(config: Config) -> list[Found]:
     from kvnode.client.client import Client  # Most nodes never need the client.
 
     endpoints, credentials = service_of(config)
-    failures = 0
+    failures, log_at = 0, time.monotonic() + QUORUM_WAIT_SECONDS
     user, _, password = config.discovery_user.partition(":")
     password = config.discovery_password or password
     with Client(endpoints, user=user, password=password, credentials=credentials) as client:
@@ -120,6 +122,10 @@ def by_service(config: Config) -> list[Found]:
                 if found := register(client, config):
                     return found
                 failures = 0
+                if time.monotonic() >= log_at:
+                    log_at = time.monotonic() + LOG_AGAIN_SECONDS
+                    log.warning("this member is not ready: it waits for the others to register. "
+                                "Start them with the same --discovery-token")
             except (UnavailableError, UncertainError) as error:     # `register` reads first
                 log.warning(f"the discovery service does not respond: {error}")
                 failures += 1

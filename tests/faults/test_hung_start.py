@@ -14,6 +14,7 @@ from pathlib import Path
 import pytest
 
 from kvnode.base.limits import HUNG_SECONDS
+from kvnode.client.client import Client
 from kvnode.server.heartbeats import INTERVAL_SECONDS
 from kvnode.server.start_watch import StartWatch
 from kvnode.storage.quarantine import QUARANTINE_FILE, write_quarantine
@@ -137,3 +138,16 @@ def test_a_process_that_freezes_during_the_wait_ends_the_start(cluster: Cluster,
     first.wait_line("it waits for a quorum")
     first.signal_processes(signal.SIGSTOP, role)
     check_given_up(first, role)
+
+
+@pytest.mark.slow(seconds=15)
+def test_a_member_that_waits_for_discovery_says_so(tmp_path: Path) -> None:
+    with Node(tmp_path / "service") as service, Client(service.endpoint) as client:
+        client.put("/_etcd/registry/t/_config/size", "3")
+        node = Node(tmp_path / "data", "--discovery-token=t",
+                    f"--discovery-endpoints={service.address}", env=FAST)
+        node.begin()
+        try:
+            node.wait_line("it waits for the others to register")
+        finally:
+            node.kill()
