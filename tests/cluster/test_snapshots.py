@@ -66,7 +66,6 @@ def test_wiped_member_receives_a_snapshot(cluster: Cluster) -> None:
     shutil.rmtree(wiped.data_dir / "member" / "wal")
     # With this file, it would know that it has lost its log, and would refuse to start.
     (wiped.data_dir / "member" / "known-starts").unlink(missing_ok=True)
-    (wiped.data_dir / "member" / "known-starts").unlink()      # it shows that there was a log
     cluster.start()
     cluster.settle()
     assert generation(wiped) == 2 and not left_over(wiped)

@@ -45,7 +45,8 @@ def test_the_documented_commands_work(
     with s3_bucket(monkeypatch), Node(tmp_path / "data") as node, Client(
             url := f"http://{node.address}") as client:
         archive = Archive(open_storage(place))
-        with ArchiverProcess(place, url, *follow[1:-2]) as archiver:
+        assert follow[:4] == ["backup", "--archive", place, "--follow"]
+        with ArchiverProcess(place, url, *follow[4:-2]) as archiver:
             wait_archived(archive, client)
             client.put("key", "wanted")
             at_ms, expected = wait_archived(archive, client).end_ms, live(client)
