@@ -37,6 +37,7 @@ AWKWARD_SHELL = """
     export TZ=XYZ-5:45 FORCE_COLOR=1 COLUMNS=60 ETCD_NAME=mine ETCDCTL_USER=nobody:secret
 """
 USE_A_NODE = """
+    rm -rf default.kvnode
     make run &
     timeout 60 sh -c 'until .venv/bin/kvnode put greeting hello 2>/dev/null; do sleep 1; done'
     kill $!

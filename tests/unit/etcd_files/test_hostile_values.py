@@ -26,8 +26,8 @@ from kvnode.storage.store import open_database
 from tests.support.etcd_logs import log_of
 from tests.support.hostile import MALFORMED_URLS, PEER_URLS
 from tests.support.node import Node
-from tests.support.random_protobuf import damage
 from tests.support.process import free_ports
+from tests.support.random_protobuf import damage
 from tests.support.waiting import wait_until
 
 HUGE = 2**64 - 1
