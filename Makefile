@@ -43,7 +43,8 @@ lint: setup
 	@$(PY) tools/checks.py
 
 check: lint
-	@$(PY) -m pytest -n auto $(QUICK) -p tests.support.without_servers -o testpaths=tests/unit $(ARGS)
+	@$(PY) -m pytest -n auto --maxprocesses $$(($$(nproc) + 1)) $(QUICK) \
+	  -p tests.support.without_servers -o testpaths=tests/unit $(ARGS)
 
 test: setup
 	@$(PY) -m pytest -n auto $(QUICK) $(ARGS)

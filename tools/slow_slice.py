@@ -21,7 +21,6 @@ import time
 
 import pytest
 
-from tests.conftest import seconds_of
 from tools import again
 
 MINUTES = 10.5      # about what `make explore` leaves
@@ -46,6 +45,8 @@ class Slice:
 
     def pytest_runtestloop(self, session: pytest.Session) -> bool:
         """Replaces pytest's loop in order to leave out tests that do not fit."""
+        from tests.conftest import seconds_of  # pytest must be the first to import its plugins
+
         if session.testsfailed:
             raise session.Interrupted("not all tests could be collected")
         declared = took = 0.0

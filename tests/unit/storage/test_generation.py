@@ -155,14 +155,12 @@ def test_failed_copy_leaves_the_old_generation_usable(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("damaged", [b"", b"q\n", b"\xb1\n", "²".encode()])
-def test_a_damaged_current_is_corruption_and_deletes_nothing(
-    tmp_path: Path, damaged: bytes
-) -> None:
-    """Only a CorruptionError lets the other members repair this one."""
+def test_a_damaged_current_is_written_again(tmp_path: Path, damaged: bytes) -> None:
     open_for_write(tmp_path).close()
+    intact = (tmp_path / CURRENT).read_bytes()
     (tmp_path / CURRENT).write_bytes(damaged)
-    with pytest.raises(CorruptionError, match="generation number"):
-        open_for_write(tmp_path)
+    open_for_write(tmp_path).close()
+    assert (tmp_path / CURRENT).read_bytes() == intact
     assert generations(tmp_path) == [1]
 
 

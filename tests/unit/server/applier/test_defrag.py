@@ -132,7 +132,7 @@ def test_a_snapshot_includes_the_memtable_and_replaces_an_earlier_request(opened
 
 
 def test_the_copy_takes_only_the_entries_that_follow_it() -> None:
-    state, new, builder, done = Mock(), Mock(), Mock(), Mock()
+    state, new, builder, done = Mock(), Mock(entries_max=None), Mock(), Mock()
     state.machine.applied_index, new.machine.applied_index = 7, 5
     new.opened.flusher.disk_full, new.apply.side_effect = None, MustWaitError
     defrag = Defragmenter(

@@ -15,7 +15,7 @@ from kvnode.net.members import Member, MemberOp, encode_members
 from kvnode.net.peer_frames import PeerFrame
 from kvnode.net.peer_header import Incoming
 from kvnode.raft.types import TIMEOUT_NOW, Message
-from kvnode.server.consensus.membership import REQUEST_SECONDS, Membership
+from kvnode.server.consensus.membership import DROP_SECONDS, Membership
 from kvnode.server.process import EXIT_FATAL
 from kvnode.state.members import MemberTable
 from tests.unit.raft.cluster import Cluster
@@ -40,7 +40,7 @@ class Leader:
         self.links.net.reply = self.on_response
         start = Mock(config=config or Config(), member=ONE, founders=())
         self.membership = Membership(
-            start, self.loop, self.node, Mock(), [], self.links, self.starts, self.end)
+            start, self.loop, self.node, Mock(), [], self.links, self.starts, Mock(), self.end)
         rows = [Member(id, f"m{id}", (f"http://m{id}:1",)) for id in self.cluster.members]
         self.membership.table = MemberTable.of(rows)._replace(removed=frozenset({REMOVED}))
         self.membership.on_role()
@@ -118,7 +118,7 @@ def test_a_single_member_that_cannot_listen_stays_single() -> None:
 def test_a_request_that_has_timed_out_is_not_executed_later() -> None:
     leader = Leader()
     leader.membership.enqueue(change(MemberOp.REMOVE, THREE), Mock())
-    leader.loop.now += REQUEST_SECONDS + 1
+    leader.loop.now += Config().request_seconds + DROP_SECONDS + 1
     leader.membership.turn()
     assert not leader.membership.requests and leader.node.ready() is None
 
