@@ -5,7 +5,6 @@ from __future__ import annotations
 import os
 import secrets
 import threading
-import time
 from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
@@ -64,7 +63,8 @@ def make_mirror(args: Args) -> None:
             raise Fault("the destination is the same cluster, so each copy would be copied again",
                         EXIT_ARGS, "give a --prefix, and a --dest-prefix outside it")
         copy = _Copy(target, old, new, args.max_txn_ops)
-        threading.Thread(target=copy.report, daemon=True).start()
+        ended = threading.Event()
+        threading.Thread(target=copy.report, args=[ended], name="report", daemon=True).start()
         try:
             copy.follow(source, args.rev)
         except KeyboardInterrupt:
@@ -75,6 +75,8 @@ def make_mirror(args: Args) -> None:
             if not copy.count:
                 raise
             raise copy.failure(reason_of(error), EXIT_PARTIAL) from None
+        finally:
+            ended.set()
 
 
 def _is_one_cluster(source: Client, target: Client) -> bool:
@@ -114,10 +116,9 @@ class _Copy:
                 if self._next_revision else "the initial copy is incomplete; run the command again")
         return Fault(f"{reason} (changes copied so far: {self.count:,})", status, hint)
 
-    def report(self) -> None:
-        """Prints the number of copied changes at regular intervals. Never returns."""
-        while True:
-            time.sleep(_REPORT_SECONDS)
+    def report(self, ended: threading.Event) -> None:
+        """Prints the number of copied changes at regular intervals, until `ended` is set."""
+        while not ended.wait(_REPORT_SECONDS):
             write_line(str(self.count))
 
     def _all_keys(self, source: Client) -> int:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import threading
 from pathlib import Path
 from typing import Any
 
@@ -12,6 +13,7 @@ from kvnode.cli import mirror
 from kvnode.cli.fault import EXIT_ARGS, EXIT_INTERRUPTED
 from tests.support.commands import Run
 from tests.support.node import Node
+from tests.support.waiting import wait_until
 
 
 @pytest.fixture(autouse=True)
@@ -20,7 +22,6 @@ def interrupt_after_the_initial_copy(monkeypatch: pytest.MonkeyPatch) -> None:
         raise KeyboardInterrupt
 
     monkeypatch.setattr(Client, "watch", interrupt)
-    monkeypatch.setattr(mirror._Copy, "report", lambda _: None)
 
 
 @pytest.mark.parametrize("flags", ["", "--prefix=m/", "--prefix=m/ --dest-prefix=m/copy/"])
@@ -29,6 +30,13 @@ def test_it_refuses_to_copy_its_own_copies(bare: Run, node: Node, flags: str) ->
     assert done.status == EXIT_ARGS and "the same cluster" in done.err
     with Client(node.endpoint, timeout=60) as client:
         assert not client.leases().leases
+
+
+def test_its_reports_end_with_it(bare: Run, node: Node) -> None:
+    done = bare("make-mirror", f"--endpoints={node.endpoint}", node.endpoint, "--prefix=r/",
+                "--dest-prefix=s/")
+    assert done.status == EXIT_INTERRUPTED
+    wait_until(lambda: all(thread.name != "report" for thread in threading.enumerate()))
 
 
 @pytest.mark.slow(seconds=5)
