@@ -202,7 +202,7 @@ cdef bint scan_records(Slice c, kv_slice start, uint64_t bytes_max) except -1 no
                 check_record(c, scan.key, &rec)
             else:
                 note(c, scan.key, b"record is damaged (CRC or header)")
-        elif known and (main != rec.main or sub != rec.sub or chunk >= chunks):
+        elif c.records == 0 or (known and (main != rec.main or sub != rec.sub or chunk >= chunks)):
             note(c, scan.key, b"chunk belongs to no record")
     return scan_close(&scan) == ST_OK
 

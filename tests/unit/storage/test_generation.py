@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from kvnode._core.storage.store_txn import TREE_KEYS
-from kvnode.base.errors import CorruptionError, DiskError
+from kvnode.base.errors import DiskError
 from kvnode.storage import disk_space
 from kvnode.storage.files import DiskFullError
 from kvnode.storage.generation import GenerationBuilder

@@ -95,6 +95,8 @@ def corrupt(writer: Writer, how: str) -> None:
             txn.delete(TREE_REVS, chunk)
         case "stray chunk":
             txn.put(TREE_REVS, single[-1][:12] + b"\x00\x00\x00\x05", b"stray")
+        case "stray first chunk":
+            txn.put(TREE_REVS, struct.pack(">QII", 1, 0, 5), b"stray")
         case "no record":
             txn.delete(TREE_REVS, name)
         case "no key":
@@ -132,7 +134,7 @@ DAMAGE = {
     "deleted": "whether the key is deleted", "moved": "another revision",
     "history": "missing in the history", "stray history": "points to a record",
     "odd key": "revision", "short link": "damaged", "link's count": "damaged",
-    "no tail": "not in the key tree",
+    "no tail": "not in the key tree", "stray first chunk": "belongs to no",
 }
 
 
