@@ -1,9 +1,9 @@
 """A pytest plugin that leaves no process behind, even if pytest is ended by SIGKILL.
 
-pytest marks itself with a random number, which all its descendants inherit. A separate process
+pytest tags itself with a random number, which all its descendants inherit. A separate process
 waits until pytest has exited, and then kills the processes that have this number.
 
-The mark is the soft RLIMIT_RSS, which Linux stores but ignores. A variable or a process group would
+The tag is the soft RLIMIT_RSS, which Linux stores but ignores. A variable or a process group would
 not do: a node overwrites its environment with its title, and each server has its own session.
 """
 
@@ -31,25 +31,25 @@ def pytest_configure() -> None:
     global _reaper
     soft, hard = resource.getrlimit(resource.RLIMIT_RSS)
     if soft != resource.RLIM_INFINITY:
-        return      # a worker, or a run inside a test, keeps the mark that it has inherited
-    mark = random.SystemRandom().randrange(1 << 61, 1 << 62)
+        return      # a worker, or a run inside a test, keeps the tag that it has inherited
+    tag = random.SystemRandom().randrange(1 << 61, 1 << 62)
     this_process = pidfd_open(os.getpid())
     _reaper = subprocess.Popen(
-        [sys.executable, "-m", __name__, str(mark)], cwd=ROOT, start_new_session=True,
+        [sys.executable, "-m", __name__, str(tag)], cwd=ROOT, start_new_session=True,
         stdin=this_process, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
     os.close(this_process)
-    resource.setrlimit(resource.RLIMIT_RSS, (mark, hard))
+    resource.setrlimit(resource.RLIMIT_RSS, (tag, hard))
 
 
-def kill_marked(mark: int) -> None:
+def kill_tagged(tag: int) -> None:
     for pid in map(int, filter(str.isdigit, os.listdir("/proc"))):
         with suppress(ProcessLookupError, PermissionError):
-            if resource.prlimit(pid, resource.RLIMIT_RSS)[0] == mark:
+            if resource.prlimit(pid, resource.RLIMIT_RSS)[0] == tag:
                 os.kill(pid, signal.SIGKILL)
 
 
 if __name__ == "__main__":
     select.select([sys.stdin], [], [])      # a pidfd is readable when its process has exited
     for _ in range(KILL_ROUNDS):
-        kill_marked(int(sys.argv[1]))
+        kill_tagged(int(sys.argv[1]))
         time.sleep(0.1)
