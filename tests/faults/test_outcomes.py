@@ -39,6 +39,7 @@ from tests.faults.losing_proxy import LosingProxy
 from tests.support.cluster import Cluster, serving
 from tests.support.console import Console
 from tests.support.node import Node
+from tests.support.process import free_ports
 
 WAIT_SECONDS = 60
 PROTOCOLS = "grpc", "native", "native without a session"
@@ -198,7 +199,9 @@ def check(kind: str, client: Client, store: Client, fault: Callable[[], object])
 
 @pytest.fixture(scope="module")
 def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Node]:
-    with Node(tmp_path_factory.mktemp("node") / "data") as started:
+    (peer_port,) = free_ports(1)        # it listens once a member is added
+    with Node(tmp_path_factory.mktemp("node") / "data",
+              f"--listen-peer-urls=http://127.0.0.1:{peer_port}") as started:
         yield started
 
 
