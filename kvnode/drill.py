@@ -1,4 +1,4 @@
-"""Checks the changes in an archive, and compares a restore with the cluster. Caller: cli/backup.
+"""Compares a restore from an archive with the cluster. Caller: cli/backup.
 
 Invariant: the comparison uses the importer of a real restore. It reads the cluster first, so a
 compaction during a long restore does not spoil it.
@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import hashlib
 import tempfile
+import time
 from collections.abc import Callable, Iterator
 from contextlib import closing
 from functools import partial
@@ -17,12 +18,12 @@ from typing import NamedTuple
 
 from kvnode._core.mvcc.ranges import RangeReader
 from kvnode._core.storage.lmdb_store import LmdbStore
+from kvnode.backup import capture
 from kvnode.backup.archive import Archive
-from kvnode.backup.changes import cluster_of, fetch_ahead, list_timelines
-from kvnode.backup.choosing import missing_files, point_in
+from kvnode.backup.changes import cluster_of, last_file, list_timelines
+from kvnode.backup.choosing import choose
 from kvnode.backup.job import NO_KEY, scratch
-from kvnode.backup.packing import is_encrypted
-from kvnode.backup.periods import NotArchivedError, Period
+from kvnode.backup.reading import NotArchivedError
 from kvnode.base.codes import Code, Kind
 from kvnode.base.errors import CorruptionError, RequestError
 from kvnode.base.folders import temporary_folder
@@ -34,6 +35,7 @@ from kvnode.client.results import KeyValue, RangeResult
 from kvnode.etcd_files.buckets import fill_store
 from kvnode.storage.store import create_generation
 
+WAIT_SECONDS = 3 * capture.EMPTY_FILE_SECONDS
 _ALL = b"\0"
 _DIGEST_BYTES = 16
 
@@ -47,36 +49,38 @@ class Comparison(NamedTuple):
     cluster_revision: int
 
 
-def verify_period(period: Period) -> bool:
-    """Reads and checks all changes of a period.
+def _wait_for_archiver(archive: Archive, client: Client, timelines: list[str]) -> str:
+    """Returns the timeline that gets a new file with the cluster's present revision.
 
-    Returns False if it could check only the checksums, because there is no private key.
-    Errors: CorruptionError, and those of `Period.read`.
-    """
-    archive, span = period.archive, (period.first + 1, period.last)
-    if period.resumes:
-        raise CorruptionError(missing_files(period))
-    if archive.keys.decrypts or not any(is_encrypted(file.name) for file in period.files(*span)):
-        for _ in period.read(*span):
-            pass
-        return True
-    for _ in fetch_ahead(archive.files.check, (file.name for file in period.files(*span))):
-        pass
-    return False
-
-
-def compare(archive: Archive, periods: list[Period], client: Client) -> Comparison:
-    """Restores the newest revision of the client's cluster, and compares every key.
-
-    Errors: CorruptionError if they differ, NotArchivedError, those of the archive and the client.
+    Errors: NotArchivedError if none does.
     """
     now = client.range(NO_KEY).header
-    own = [one for one in periods if one.cluster == f"{now.cluster_id:x}"]
+    own = [one for one in reversed(timelines) if cluster_of(one) == f"{now.cluster_id:x}"]
     if not own:
         others = ", ".join(sorted(set(map(cluster_of, list_timelines(archive.storage))))) or "none"
         raise NotArchivedError(f"the archive has no period of cluster {now.cluster_id:x} (it has: "
                                f"{others}); run `kvnode backup --follow` for this cluster")
-    point = point_in(own[-1], own[-1].last)
+    before = {timeline: last_file(archive.storage, timeline) for timeline in own}
+    deadline = time.monotonic() + WAIT_SECONDS
+    while time.monotonic() < deadline:
+        time.sleep(capture.TICK_SECONDS)
+        for timeline in own:
+            tail = last_file(archive.storage, timeline)
+            if (tail and tail != before[timeline]
+                    and now.revision <= tail.last <= client.range(NO_KEY).revision):
+                return timeline
+    raise NotArchivedError(f"in {WAIT_SECONDS:g} s, the archive got no new file with the cluster's "
+                           f"revision {now.revision}; check that the archiver runs")
+
+
+def compare(archive: Archive, timelines: list[str], client: Client) -> Comparison:
+    """Waits until one of `timelines` has the cluster's state, restores it, and compares every key.
+
+    Errors: CorruptionError if they differ, NotArchivedError, those of the archive and the client.
+    """
+    timeline = _wait_for_archiver(archive, client, timelines)
+    point = choose(archive, timeline)
+    now = client.range(NO_KEY).header
     with scratch() as live, tempfile.TemporaryDirectory(
             dir=temporary_folder("/var/tmp", "/tmp") or None) as folder:
         try:
@@ -103,7 +107,7 @@ def compare(archive: Archive, periods: list[Period], client: Client) -> Comparis
                         f"{where}; take a new backup, and compare the members' hashes")
 
         create_generation(Path(folder), 1, QUOTA_BYTES_DEFAULT, fill_and_compare)
-    return Comparison(own[-1].timeline, point.revision, keys, now.revision)
+    return Comparison(timeline, point.revision, keys, now.revision)
 
 
 def _digest(kv: KeyValue) -> bytes:

@@ -22,6 +22,7 @@ Invariants:
 
 from __future__ import annotations
 
+import errno
 import json
 import re
 import secrets
@@ -34,10 +35,10 @@ from typing import BinaryIO
 from kvnode.backup.encryption import AgeKeys
 from kvnode.backup.packing import SUFFIX, PackedFiles, is_encrypted
 from kvnode.backup.storage import Storage
-from kvnode.base.errors import CorruptionError, require_format
+from kvnode.base.errors import CallerError, CorruptionError, require_format
 from kvnode.base.limits import MIB
 
-FORMAT = 1
+FORMAT = 2
 PART_BYTES = 8 * MIB
 ABANDONED_SECONDS = 86_400.0
 _MANIFEST = ".json"
@@ -46,12 +47,16 @@ TIMELINE = re.compile(r"[0-9]{4,18}-[0-9a-f]{1,16}")
 _PART = re.compile("[0-9]+" + SUFFIX)
 
 
+class PlainTextError(CallerError):
+    """The archive is encrypted, but the writer has no recipient."""
+
+
 @dataclass(frozen=True)
 class Backup:
     """The manifest of a backup."""
 
     taken: int
-    """When the snapshot was taken, in Unix time."""
+    """When the snapshot was taken, in Unix time. It gives the name, but never the order."""
     cluster: str
     """The cluster's id in hexadecimal digits."""
     revision: int
@@ -65,10 +70,16 @@ class Backup:
     """The version of the database format."""
     name: str = ""
     parts: tuple[str, ...] = ()
+    number: int = 0
+    """It is above that of every backup that was in the archive when this one began."""
     timeline: str = ""
     """The timeline whose change files continue this snapshot, if the archiver took it."""
     users: int = 0
     """With `timeline`: a number that changes whenever the users or roles do."""
+    time_ms: int = 0
+    """With `timeline`: a time just after the download, by the clock that dates the changes."""
+    latest_ms: int = 0
+    """With `timeline`: that moment by the later of two clocks. Pruning counts the age from it."""
     format: int = FORMAT
 
     @property
@@ -82,7 +93,7 @@ def _decode_manifest(name: str, data: bytes) -> Backup:
     require_format(name + _MANIFEST, row["format"], FORMAT)
     backup = Backup(**{**row, "parts": tuple(row["parts"])})
     numbers = (backup.taken, backup.revision, backup.compacted, backup.keys, backup.bytes,
-               backup.users)
+               backup.number, backup.users, backup.time_ms, backup.latest_ms)
     if not (
         len(row) == len(fields(Backup))
         and backup.name == name
@@ -128,14 +139,47 @@ class Archive:
                     continue         # removed meanwhile
                 except (ValueError, TypeError, KeyError, RecursionError):
                     found.append(Backup(0, "", 0, 0, 0, bytes=-1, version="", name=name))
-        return found
+        return sorted(found, key=lambda backup: backup.number)
+
+    def has(self, backup: Backup) -> bool:
+        """Whether all files of a backup are still there. It does not check their contents."""
+        try:
+            self.storage.modified(backup.name + _MANIFEST)
+        except FileNotFoundError:
+            return False
+        return set(backup.parts) <= self.storage.listing(backup.name).files.keys()
+
+    def refuse_plain_text(self) -> None:
+        """Checks that new files are encrypted, if any backup is. Errors: PlainTextError."""
+        for backup in self.backups():
+            for part in backup.parts:
+                self.refuse_plain_text_after(part)
+
+    def refuse_plain_text_after(self, name: str) -> None:
+        """Checks that new files are encrypted, if this one is. Errors: PlainTextError."""
+        if is_encrypted(name) and not self.keys.encrypts:
+            raise PlainTextError(f"{self.storage.place} is encrypted, and this would add plain "
+                                 "text; pass --encrypt-to, or use another --archive")
 
     def add(self, file: BinaryIO, manifest: Backup) -> Backup:
         """Stores the snapshot that `file` yields and verifies the copy. Errors: CorruptionError."""
-        known = {part: folder for folder in self._unfinished()
-                 for part in self.storage.listing(folder).files}
+        number = max((backup.number for backup in self.backups()), default=0) + 1
         moment = time.strftime("%Y-%m-%dT%H%M%SZ", time.gmtime(manifest.taken))
         name = f"{moment}-{secrets.token_hex(2)}"
+        try:
+            parts = self._add_parts(file, name)
+        except OSError as error:
+            if error.errno in (errno.ENOSPC, errno.EDQUOT):     # The changes need that space.
+                self._remove_parts(name)
+            raise
+        backup = replace(manifest, name=name, parts=parts, number=number)
+        self.verify(backup)
+        self.storage.write(name + _MANIFEST, json.dumps(asdict(backup)).encode())
+        return backup
+
+    def _add_parts(self, file: BinaryIO, name: str) -> tuple[str, ...]:
+        known = {part: folder for folder in self._unfinished()
+                 for part in self.storage.listing(folder).files}
         parts: list[str] = []
         while data := file.read(PART_BYTES):
             part, stored = self.files.pack(f"{len(parts):05}", data)
@@ -144,10 +188,7 @@ class Archive:
             except (KeyError, FileNotFoundError):
                 self.storage.write(f"{name}/{part}", stored)
             parts.append(part)
-        backup = replace(manifest, name=name, parts=tuple(parts))
-        self.verify(backup)
-        self.storage.write(name + _MANIFEST, json.dumps(asdict(backup)).encode())
-        return backup
+        return tuple(parts)
 
     def read(self, backup: Backup) -> Iterator[bytes]:
         """Yields the snapshot in verified parts. Errors: CorruptionError, NoKeyError."""

@@ -1,36 +1,43 @@
 """The archiver: keeps a cluster's snapshots and changes in an archive. Caller: cli/backup.
 
-`Archiver.run` starts one capture after another, each where the archive ends. A thread takes the
-snapshots and prunes meanwhile, so neither of these delays the changes.
+It runs three loops. None waits for another's slow work, and each tries again after a failure:
+
+    _keep_following    runs one capture after another, each from where the archive ends
+    _keep_snapshots    checks that the newest state can be restored, and takes snapshots
+    _keep_tidy         merges and prunes
 
 Invariants:
-  1. The position always comes from the archive, never from memory. Another archiver may have gone
-     further, on a cluster that has since been restored.
-  2. A cluster that can't be shown to continue a timeline begins a new one.
-  3. A snapshot joins a timeline only after a later probe has been stored there. So it is of the
+  1. A snapshot joins a timeline only after a later probe has been stored there. So it is of the
      same cluster, and the changes reach it.
-  4. The lag is the age of the newest stored probe in a timeline that has a snapshot.
+  2. The lag is the age of the newest stored probe to which a snapshot and changes lead.
+  3. Only the event loop changes the archiver's fields. Threads do the calls that block.
 """
 
 from __future__ import annotations
 
 import asyncio
-import threading
+import math
 import time
-from collections.abc import Callable
-from contextlib import suppress
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, suppress
 from dataclasses import replace
 from functools import partial
+from itertools import count
 from typing import NoReturn
 
 import prometheus_client
+from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, Metric
 
 from kvnode.backup import capture, job
-from kvnode.backup.archive import Archive, Backup
-from kvnode.backup.capture import ChangeCapture, Probe, WatchClient, now_ms
-from kvnode.backup.changes import ChangeFile, cluster_of, last_file, list_timelines, next_timeline
-from kvnode.backup.periods import listed_snapshots
-from kvnode.backup.pruning import prune
+from kvnode.backup.archive import Archive, Backup, PlainTextError
+from kvnode.backup.capture import ChangeCapture, Probe, WatchClient
+from kvnode.backup.changes import cluster_of, list_files, list_timelines, runs_of
+from kvnode.backup.clocks import Clocks, now_ms, storage_ms
+from kvnode.backup.merging import HOUR_MS, merge, remove_merged
+from kvnode.backup.periods import snapshots_of
+from kvnode.backup.pruning import expire
+from kvnode.backup.resuming import Resumer
+from kvnode.base import malloc
 from kvnode.base.backoff import Backoff
 from kvnode.base.clock import random_fraction
 from kvnode.base.errors import CompactedError, KvnodeError, StoreReplacedError, UnavailableError
@@ -38,10 +45,12 @@ from kvnode.client.client import Client
 from kvnode.client.threads import in_thread
 
 SNAPSHOT_SECONDS = 86_400.0
-USERS_SECONDS = 5.0
-"""How often the archiver asks whether the users have changed."""
-PRUNE_SECONDS = 3600.0
-SNAPSHOT_RETRY_SECONDS_MAX = 600.0
+CHECK_SECONDS = 5.0
+"""How often the archiver checks the users, and that its newest files are still there."""
+FULL_CHECK_EVERY = 60
+"""One in so many checks lists all files since the newest snapshot."""
+TIDY_SECONDS = 3600.0
+RETRY_SECONDS_MAX = 600.0
 
 
 class Archiver:
@@ -58,179 +67,241 @@ class Archiver:
         connect: Callable[[int], Client], log: Callable[[str], None], every: float = 0,
         keep: float = 0,
     ) -> None:
+        self.losses = 0                         # how often files have disappeared
         self._archive = archive
         self._connect_watch = connect_watch
         self._connect = connect
         self._log = log
         self._every = every or min(SNAPSHOT_SECONDS, keep or SNAPSHOT_SECONDS)
         self._keep = keep
-        self._capture: ChangeCapture | None = None
-        self._ended: tuple[str, int] | None = None      # a timeline and its last revision
-        self._exact: dict[tuple[str, int], int] = {}    # of the last capture, by such a pair
+        self._resumer = Resumer(archive)
         self._unknown_leases: set[int] = set()
-        self._safe_at = time.monotonic()
-        self._with_snapshot = ""                        # a timeline
-        # The two threads share these:
-        self._changed = threading.Condition()
+        self._capture: ChangeCapture | None = None
         self._timeline = ""
-        self._stored_at = 0.0                           # of the newest stored probe
-        self._stopped = False
+        self._stored = Probe(0, 0, 0.0, 0, 0)   # the newest probe that `_timeline` has reached
+        self._advanced = asyncio.Event()        # set whenever `_stored` changes
+        self._snapshot: Backup | None = None    # the newest one, if changes lead on from it
+        self._checked = 0                       # the revision up to which they were last seen
+        self._safe_at = time.monotonic()
 
     def lag(self) -> float:
         """Returns the seconds of writes that would be lost if the cluster were lost now."""
         return time.monotonic() - self._safe_at
 
     async def run(self) -> NoReturn:
-        """Archives until it is cancelled. It logs failures, and tries again."""
-        keeping = asyncio.ensure_future(in_thread(self._keep_snapshots))
-        following = asyncio.ensure_future(self._keep_following())
+        """Archives until it is cancelled. It logs failures. Errors: PlainTextError."""
+        loops = [asyncio.create_task(loop())
+                 for loop in (self._keep_following, self._keep_snapshots, self._keep_tidy)]
         try:
-            done, _ = await asyncio.wait([keeping, following], return_when=asyncio.FIRST_COMPLETED)
+            done, _ = await asyncio.wait(loops, return_when=asyncio.FIRST_COMPLETED)
             raise AssertionError(done.pop().result())
         finally:
-            with self._changed:
-                self._stopped = True
-                self._changed.notify_all()
-            keeping.cancel()
-            following.cancel()
-            await asyncio.gather(keeping, following, return_exceptions=True)
+            for loop in loops:
+                loop.cancel()
+            await asyncio.gather(*loops, return_exceptions=True)
+
+    async def _wait_until(self, done: Callable[[], object], seconds: float | None = None) -> None:
+        """Waits for a condition on `_timeline` or `_stored`, for at most `seconds`."""
+        with suppress(TimeoutError):
+            async with asyncio.timeout(seconds):
+                while not done():
+                    self._advanced.clear()
+                    await self._advanced.wait()
+
+    async def _rest(self, seconds: float) -> None:
+        """Sleeps, but only until another timeline begins."""
+        timeline = self._timeline
+        await self._wait_until(lambda: self._timeline != timeline, seconds)
 
     # --- changes ----------------------------------------------------------------------------------
 
     async def _keep_following(self) -> None:
         backoff = Backoff(capture.TICK_SECONDS / 4, capture.TICK_SECONDS * 2.5)
-        attempt = failures = 0
-        while True:
-            stored_at = self._stored_at
+        failures = 0
+        for attempt in count():
+            stored = self._stored
             try:
+                if not self._timeline:
+                    await in_thread(self._archive.refuse_plain_text)
                 async with self._connect_watch(attempt) as client:
                     await self._follow(client, failures)
+            except PlainTextError:
+                raise
             except (KvnodeError, OSError) as error:
                 self._log(f"the watch has ended: {str(error) or 'no member responds'}")
-            attempt += 1
-            failures = failures + 1 if stored_at == self._stored_at else 0
+            failures = failures + 1 if stored == self._stored else 0
             if failures:
                 await asyncio.sleep(backoff.pause(failures - 1, random_fraction()))
 
     async def _follow(self, client: WatchClient, failures: int) -> None:
         """Runs one capture. Errors: the client's, the storage's."""
-        cluster = (await client.range(job.NO_KEY)).header.cluster_id
-        known, tail = await in_thread(partial(self._find_tail, f"{cluster:x}"))
-        if tail and not self._timeline:      # a restart must not hide the lag
-            self._safe_at = min(self._safe_at, time.monotonic() - (now_ms() - tail.end_ms) / 1000)
-        if tail is None or (tail.timeline, tail.last) == self._ended:
-            revision = (await client.range(job.NO_KEY)).revision
-            tail = ChangeFile(next_timeline(known, f"{cluster:x}"), "", revision, revision, 0, 0, 0)
+        now = await client.probe()
+        tail = await in_thread(partial(self._resumer.find_tail, f"{now.cluster:x}", now.revision))
+        self._archive.refuse_plain_text_after(tail.name)
+        if tail.name and not self._timeline:        # A restart must not hide the lag.
+            self._safe_at = min(self._safe_at, now.monotonic - (now.time_ms - tail.end_ms) / 1000)
         # A slow link may need longer for one message, so each failure doubles the patience.
         patience = Backoff(capture.STALL_SECONDS, 32 * capture.STALL_SECONDS)
         current = self._capture = ChangeCapture(
-            client, self._archive, tail, self._unknown_leases, self._on_stored, self._log,
-            patience.limit(failures))
+            client, self._archive, tail, now, self._resumer, self._unknown_leases, self._on_stored,
+            self._log, patience.limit(failures))
         try:
-            await current.run(cluster, self._exact.get((tail.timeline, tail.last)))
+            await current.run()
         except (CompactedError, StoreReplacedError) as error:
-            # The next try begins a new timeline, unless another archiver has gone further.
-            self._ended = tail.timeline, current.tail.last
-            self._log(f"timeline {tail.timeline} ends at revision {current.tail.last}: {error}")
-        finally:
-            if current.continues:
-                self._exact = {(tail.timeline, current.tail.last): current.exact}
+            # If a compaction has overtaken this watch, another archiver may have kept up.
+            was_overtaken = isinstance(error, CompactedError) and current.continues
+            if was_overtaken or not current.tail.name:
+                raise
+            self._resumer.end(tail.timeline)
+            self._log(f"the cluster does not continue timeline {tail.timeline} after revision "
+                      f"{current.tail.last}: {error}")
 
-    def _find_tail(self, cluster: str) -> tuple[list[str], ChangeFile | None]:
-        """Returns all timelines with files, and the last file of the cluster's newest one."""
-        storage = self._archive.storage
-        known = list_timelines(storage)
-        while known and last_file(storage, known[-1]) is None:      # it is just being created
-            known.pop()
-        own = [timeline for timeline in known if cluster_of(timeline) == cluster]
-        return known, last_file(storage, own[-1]) if own else None
+    def _on_stored(self, timeline: str, probe: Probe) -> None:
+        if timeline != self._timeline:
+            self._log(f"archiving timeline {timeline}, now at revision {probe.revision}")
+        self._timeline, self._stored = timeline, probe
+        if self._snapshot and self._snapshot.timeline == timeline:
+            self._safe_at = probe.monotonic
+        self._advanced.set()
 
-    def _on_stored(self, probe: Probe) -> None:
-        assert self._capture
-        tail = self._capture.tail
-        with self._changed:
-            if self._timeline != tail.timeline:
-                self._log(f"archiving timeline {tail.timeline}, now at revision {tail.last}")
-            self._timeline, self._stored_at = tail.timeline, probe.monotonic
-            if self._with_snapshot == tail.timeline:
-                self._safe_at = probe.monotonic
-            self._changed.notify_all()
+    # --- snapshots --------------------------------------------------------------------------------
 
-    # --- snapshots and pruning, in their own thread -----------------------------------------------
-
-    def _keep_snapshots(self) -> None:
-        backoff = Backoff(capture.TICK_SECONDS, SNAPSHOT_RETRY_SECONDS_MAX)
-        attempt = failures = 0
-        while self._wait_until(lambda: bool(self._timeline)):
-            timeline, started = self._timeline, time.monotonic()
+    async def _keep_snapshots(self) -> None:
+        backoff = Backoff(capture.TICK_SECONDS, RETRY_SECONDS_MAX)
+        failures = 0
+        await self._wait_until(lambda: self._timeline)
+        for attempt in count():
             try:
                 with self._connect(attempt) as client:
-                    self._tend(client, timeline)
+                    for checks in count():
+                        started = time.monotonic()
+                        await self._check(full=checks % FULL_CHECK_EVERY == 0)
+                        await self._maybe_take_snapshot(client)
+                        failures = 0
+                        # If users keep changing, snapshots take at most half of the time.
+                        took = time.monotonic() - started
+                        await self._rest(min(max(CHECK_SECONDS, took), self._every))
             except (KvnodeError, OSError) as error:
-                attempt += 1
-                failures = failures + 1 if time.monotonic() < started + PRUNE_SECONDS else 1
+                failures += 1
                 pause = backoff.pause(failures, random_fraction())
-                if not self._stopped:
-                    self._log(f"snapshots and pruning wait for {pause:.1f}s: {error}")
-                self._rest(timeline, pause)
+                self._log(f"the next try at a snapshot is in {pause:.1f}s: {error}")
+                await self._rest(pause)
 
-    def _tend(self, client: Client, timeline: str) -> None:
-        """Takes a timeline's snapshots and prunes, until another timeline begins."""
-        newest, prune_at, pause = None, 0.0, 0.0
-        while self._rest(timeline, pause):
-            pause = min(USERS_SECONDS, self._every)
-            status = client.auth_status()
-            users = status.auth_revision << 1 | status.enabled
-            if self._is_due(newest, users):     # another archiver may have taken it
-                found = listed_snapshots(self._archive.storage, timeline, self._archive.backups())
-                newest = found[-1] if found else None
-            if newest:
-                self._with_snapshot = timeline
-            if self._is_due(newest, users):
-                started = time.monotonic()
-                newest = self._take_snapshot(client, timeline, users)
-                pause = max(pause, min(time.monotonic() - started, self._every))
-            if self._keep and time.monotonic() >= prune_at:
-                for text in prune(self._archive, timeline, round(self._keep * 1000), now_ms()):
-                    self._log(text)
-                prune_at = time.monotonic() + min(PRUNE_SECONDS, self._keep / 2)
+    async def _check(self, full: bool) -> None:
+        """Notices if files that the newest state needs have disappeared."""
+        known = self._snapshot
+        if known and known.timeline == self._timeline:
+            if await self._leads_on(known, known.revision if full else self._checked):
+                return
+            await self._find_snapshot()     # Another archiver may have replaced and pruned it.
+            is_lost = self._snapshot is None or self._snapshot.number < known.number
+        else:
+            is_lost = known is not None and not await in_thread(partial(self._archive.has, known))
+            await self._find_snapshot()
+        if is_lost:
+            self.losses += 1
+            self._safe_at = -math.inf
+            self._log("files have disappeared from the archive; `kvnode backup verify` shows what "
+                      "is left")
 
-    def _is_due(self, newest: Backup | None, users: int) -> bool:
-        return (newest is None or newest.users != users
-                or abs(time.time() - newest.taken) >= self._every)
+    async def _find_snapshot(self) -> None:
+        found = snapshots_of(self._timeline, await in_thread(self._archive.backups))
+        is_usable = found and await self._leads_on(found[-1], found[-1].revision)
+        self._snapshot = found[-1] if is_usable else None
 
-    def _take_snapshot(self, client: Client, timeline: str, users: int) -> Backup:
-        def confirm(snapshot: Backup) -> Backup:
-            now = time.monotonic()
-            self._wait_until(lambda: self._stored_at > now or self._timeline != timeline)
-            has_ended = self._stopped or self._timeline != timeline
-            if has_ended or snapshot.cluster != cluster_of(timeline):
+    async def _leads_on(self, snapshot: Backup, since: int) -> bool:
+        """Whether a snapshot is still there, and all stored changes after the revision `since`."""
+        stored = self._stored.revision
+        runs = runs_of(await in_thread(
+            partial(list_files, self._archive.storage, snapshot.timeline, since)))
+        if runs and self._capture and self._capture.tail.timeline == snapshot.timeline:
+            self._capture.archived = runs[-1].last
+        if not any(run.continues(since) and run.last >= stored for run in runs):
+            return False
+        self._checked = max(since, stored)
+        return await in_thread(partial(self._archive.has, snapshot))
+
+    async def _maybe_take_snapshot(self, client: Client) -> None:
+        status = await in_thread(client.auth_status)
+        users = status.auth_revision << 1 | status.enabled
+        if self._snapshot and self._is_due(users):
+            await self._find_snapshot()     # Another archiver may have taken it.
+        if self._is_due(users):
+            snapshot = await self._take_snapshot(client, self._timeline, users)
+            self._snapshot, self._checked = snapshot, snapshot.revision
+            self._log(f"backup {snapshot.name} is verified: revision {snapshot.revision}")
+            with suppress(KvnodeError):
+                await in_thread(partial(job.report, client, snapshot))
+
+    def _is_due(self, users: int) -> bool:
+        if self._snapshot is None or self._snapshot.users != users:
+            return True
+        return abs(self._stored.time_ms - self._snapshot.time_ms) >= self._every * 1000
+
+    async def _take_snapshot(self, client: Client, timeline: str, users: int) -> Backup:
+        with job.scratch_for(self._archive) as file:
+            snapshot = await in_thread(partial(job.download, client, file, count_keys=False))
+            downloaded_at = time.monotonic()
+            assert self._capture
+            self._capture.store_probe_after(downloaded_at)
+            await self._wait_until(lambda: self._stored.monotonic > downloaded_at)
+            probe = self._stored
+            if (self._timeline != timeline or snapshot.cluster != cluster_of(timeline)
+                    or snapshot.revision > probe.revision):
                 raise UnavailableError(f"timeline {timeline} has ended during its snapshot")
-            return replace(snapshot, timeline=timeline, users=users)
+            clocks = await in_thread(partial(self._clocks, probe))
+            snapshot = replace(snapshot, timeline=timeline, users=users, time_ms=probe.time_ms,
+                               latest_ms=max(clocks))
+            return await in_thread(partial(self._archive.add, file, snapshot))
 
-        snapshot = job.take(client, self._archive, confirm)
-        self._with_snapshot = timeline
-        self._log(f"backup {snapshot.name} is verified: revision {snapshot.revision}")
-        with suppress(KvnodeError):
-            job.report(client, snapshot)
-        return snapshot
+    def _clocks(self, probe: Probe) -> Clocks:
+        return Clocks(now_ms(), probe.node_ms or storage_ms(self._archive.storage))
 
-    def _rest(self, timeline: str, seconds: float) -> bool:
-        """Sleeps. Returns False as soon as the timeline has ended, or the archiver has stopped."""
-        return (self._wait_until(lambda: self._timeline != timeline, seconds)
-                and self._timeline == timeline)
+    # --- merging and pruning ----------------------------------------------------------------------
 
-    def _wait_until(self, done: Callable[[], bool], seconds: float | None = None) -> bool:
-        """Returns False if the archiver has stopped."""
-        with self._changed:
-            self._changed.wait_for(lambda: self._stopped or done(), seconds)
-            return not self._stopped
+    async def _keep_tidy(self) -> None:
+        await self._wait_until(lambda: self._timeline)
+        while True:
+            probe = self._stored
+            await in_thread(partial(self._tidy, self._timeline, probe))
+            await self._wait_until(partial(self._has_left_hour, probe.time_ms // HOUR_MS),
+                                   min(TIDY_SECONDS, self._keep / 2 or TIDY_SECONDS))
+
+    def _has_left_hour(self, hour: int) -> bool:
+        return self._stored.time_ms // HOUR_MS != hour
+
+    def _tidy(self, current: str, probe: Probe) -> None:
+        archive, storage = self._archive, self._archive.storage
+        with self._logging_failure("pruning"):
+            for text in expire(archive, current, round(self._keep * 1000), self._clocks(probe)):
+                self._log(text)
+            if self._snapshot:
+                archive.remove_abandoned(self._snapshot)
+        with self._logging_failure("merging"):
+            for timeline in list_timelines(storage):
+                with self._logging_failure("merging"):
+                    merge(storage, timeline, probe.time_ms, self._log)
+                with self._logging_failure("the removal of merged small files"):
+                    remove_merged(storage, timeline)
+        malloc.trim()
+
+    @contextmanager
+    def _logging_failure(self, work: str) -> Iterator[None]:
+        try:
+            yield
+        except (KvnodeError, OSError) as error:
+            self._log(f"{work} has failed, and is tried again within an hour: {error}")
+
+    def collect(self) -> Iterator[Metric]:
+        """Yields the metrics, for Prometheus' registry."""
+        yield GaugeMetricFamily("kvnode_archive_lag_seconds",
+                                "Seconds of writes that the archive can't restore yet.", self.lag())
+        yield CounterMetricFamily("kvnode_archive_losses_total",
+                                  "Times that files disappeared from the archive.", self.losses)
 
 
 def serve_metrics(archiver: Archiver, host: str, port: int) -> None:
     """Serves /metrics in a thread, until the process exits. Errors: OSError."""
     registry = prometheus_client.CollectorRegistry()
-    prometheus_client.Gauge(
-        "kvnode_archive_lag_seconds", "Seconds of writes that the archive can't restore yet.",
-        registry=registry).set_function(archiver.lag)
+    registry.register(archiver)
     prometheus_client.start_http_server(port, host, registry)

@@ -1,8 +1,11 @@
 """Stores the events of one watch in change files, until the watch breaks. Caller: backup/archiver.
 
-The watch starts *at* the archive's last revision, not after it. If that revision has the stored
-fingerprint, the cluster continues the timeline. This also avoids a start at the compacted revision,
-whose deletions older versions of etcd leave out.
+Three tasks share a buffer of events: `_read` fills it, `_store` writes it to a file every tick, and
+`_probe` checks that the watch keeps up.
+
+The watch starts *at* the archive's last revision, not after it, so that backup/resuming can compare
+that revision. This also avoids a start at the compacted revision, whose deletions older versions of
+etcd leave out.
 
 A watch can't tell an idle cluster from a member that is cut off. So every tick makes a *probe*, a
 linearizable read of the revision. The probe is *reached* once the watch has responded after it, and
@@ -28,26 +31,32 @@ from typing import NamedTuple
 
 from kvnode._core.codec.changes import ChangeBuffer
 from kvnode.backup.archive import Archive
-from kvnode.backup.changes import ChangeFile, hour_now, write_changes
+from kvnode.backup.changes import ChangeFile, list_files, write_changes
+from kvnode.backup.clocks import now_ms
 from kvnode.backup.job import NO_KEY
+from kvnode.backup.resuming import Fingerprints, Resumer
 from kvnode.base.backoff import Backoff
 from kvnode.base.clock import random_fraction
-from kvnode.base.codes import Kind
-from kvnode.base.errors import DiskError, KvnodeError, StoreReplacedError, UnavailableError
-from kvnode.base.limits import MIB
+from kvnode.base.codes import Code, Kind
+from kvnode.base.errors import (
+    DiskError,
+    KvnodeError,
+    RequestError,
+    StoreReplacedError,
+    UnavailableError,
+)
+from kvnode.base.limits import CLOCK_STEP_MS_MAX, MIB
 from kvnode.client.async_client import AsyncClient
 from kvnode.client.link import ConnectionLost, Stream
-from kvnode.client.results import Response, WatchHead
+from kvnode.client.results import RevisionAtResult, WatchHead
 from kvnode.client.threads import in_thread
 from kvnode.client.watch import PROGRESS_REQUEST, refusal
-from kvnode.proto import rpc_pb2
+from kvnode.proto import kvnodepb_pb2, rpc_pb2
 
 TICK_SECONDS = 1.0
 FILE_BYTES = 8 * MIB
-EMPTY_FILE_MS = 10_000
+EMPTY_FILE_SECONDS = 10.0
 """An idle cluster gets an empty file this often, and more often just after a change."""
-LATE_SECONDS = 5.0
-"""If the watch lags by more, the time of an event's arrival says nothing about its own time."""
 STALL_SECONDS = 10.0
 """A watch that lags and delivers nothing for this long has failed."""
 CALL_SECONDS = 10.0
@@ -55,10 +64,43 @@ LOOKUP_SECONDS = 1.0
 LOOKUPS_AT_ONCE = 256
 RETRY_SECONDS_MAX = 30.0
 FLUSH_SECONDS = 5.0
+_NOW = kvnodepb_pb2.RevisionAtRequest(now=True).SerializeToString()
+
+
+class Probe(NamedTuple):
+    """At one moment, the cluster with this ID had no revision after this one."""
+
+    cluster: int
+    revision: int
+    monotonic: float
+    own_ms: int
+    node_ms: int
+    """It is 0 on etcd, which does not tell its time."""
+
+    @property
+    def time_ms(self) -> int:
+        """The moment by the clock that dates the changes."""
+        return self.node_ms or self.own_ms
 
 
 class WatchClient(AsyncClient):
-    """A client that can also open a watch stream whose messages are not decoded."""
+    """A client that can also probe, and open a watch stream whose messages are not decoded."""
+
+    _is_etcd = False
+
+    async def probe(self) -> Probe:
+        started = time.monotonic(), now_ms()
+        if not self._is_etcd:
+            try:
+                body = await self._link.call(Kind.REVISION_AT, _NOW, self.timeout)
+                found = RevisionAtResult.decode(body)
+                return Probe(found.header.cluster_id, found.revision_at, *started, found.now_ms)
+            except RequestError as error:
+                if error.code != Code.UNKNOWN_KIND:
+                    raise
+                self._is_etcd = True
+        header = (await self.range(NO_KEY)).header
+        return Probe(header.cluster_id, header.revision, *started, 0)
 
     async def watch_stream(self) -> Stream:
         async with asyncio.timeout(self.timeout):
@@ -68,53 +110,49 @@ class WatchClient(AsyncClient):
         return await self._link.wants_fragments(self.timeout)
 
 
-class Probe(NamedTuple):
-    """The cluster had no revision after this one at a time, which two clocks give."""
-
-    revision: int
-    monotonic: float
-    time_ms: int
-
-
-def now_ms() -> int:
-    return time.time_ns() // 1_000_000
-
-
 class ChangeCapture:
-    """Continues a timeline after its last file, `tail`.
+    """Continues a timeline after its last file.
 
-    For a new timeline, `tail` has no name, and its `last` is the revision to begin with.
-    `unknown_leases` collects the leases whose TTL the cluster has not told yet.
-    `on_stored` is called with each probe whose revision is in the archive.
+    tail: from `resumer.find_tail`.
+    start: a probe of the cluster to follow.
+    unknown_leases: collects the leases whose TTL the cluster has not told yet.
+    on_stored: is called with the timeline and each probe whose revision is in the archive.
     """
 
     def __init__(
-        self, client: WatchClient, archive: Archive, tail: ChangeFile, unknown_leases: set[int],
-        on_stored: Callable[[Probe], None], log: Callable[[str], None], stall_seconds: float,
+        self, client: WatchClient, archive: Archive, tail: ChangeFile, start: Probe,
+        resumer: Resumer, unknown_leases: set[int], on_stored: Callable[[str, Probe], None],
+        log: Callable[[str], None], stall_seconds: float,
     ) -> None:
         self.tail = tail
         self.events = ChangeBuffer(tail.last, keep_first=not tail.name)
         self.continues = False          # the fingerprint has been compared
-        self.exact = 0                  # the fingerprint of `tail` that covers the contents
+        self.archived = tail.last       # a revision that any archiver has stored in the timeline
         self._client = client
         self._archive = archive
+        self._start = start
+        self._resumer = resumer
         self._unknown_leases = unknown_leases
         self._on_stored = on_stored
         self._log = log
         self._stall_seconds = stall_seconds
-        self._probes: deque[Probe] = deque(maxlen=3600)
+        self._probes: deque[Probe] = deque(maxlen=3600)     # those that are not reached yet
         self._reached: Probe | None = None
+        self._arrival_ms = tail.end_ms
         self._heard_at = time.monotonic()       # when the watch last made progress
-        self._changed_ms = tail.end_ms
-        self._late = False
+        self._changed_at = start.monotonic      # when events were last stored
+        self._empty_file_at = start.monotonic   # a later probe gets an empty file
         self._ended = False
-        self._due = asyncio.Event()
-        self._room = asyncio.Event()
+        self._due = asyncio.Event()             # wakes `_store` early
+        self._room = asyncio.Event()            # wakes `_read` after the buffer was full
 
-    async def run(self, cluster: int, exact: int | None) -> None:
-        """Follows the cluster with this ID. It ends only with an error, or when it is cancelled.
+    def store_probe_after(self, moment: float) -> None:
+        """Makes the next probes write a file, even if the cluster is idle."""
+        self._changed_at = self._empty_file_at = moment
 
-        exact: the `exact` of an earlier capture, if that has stored `tail`.
+    async def run(self) -> None:
+        """Follows the cluster. It ends only with an error, or when it is cancelled.
+
         Errors: CompactedError or StoreReplacedError if the timeline ends here; the client's errors.
         """
         fragment = await self._client.wants_fragments()
@@ -123,12 +161,12 @@ class ChangeCapture:
                 key=b"\0", range_end=b"\0", start_revision=self.tail.last, fragment=fragment,
                 stamps=True)).SerializeToString())
             storing = asyncio.create_task(self._store())
-            tasks = [asyncio.create_task(self._read(stream, cluster, exact)),
-                     asyncio.create_task(self._probe(stream, cluster))]
-            patience = FLUSH_SECONDS
+            tasks = [asyncio.create_task(self._read(stream)),
+                     asyncio.create_task(self._probe(stream))]
+            flush_seconds: float | None = FLUSH_SECONDS
             try:
                 done, _ = await asyncio.wait([storing, *tasks], return_when=asyncio.FIRST_COMPLETED)
-                patience = 0
+                flush_seconds = None        # Only a cancellation gives up received events.
                 done.pop().result()
             finally:
                 for task in tasks:
@@ -137,52 +175,60 @@ class ChangeCapture:
                 self._due.set()
                 await asyncio.gather(*tasks, return_exceptions=True)
                 with suppress(TimeoutError):
-                    await asyncio.wait_for(storing, patience or None)
+                    await asyncio.wait_for(storing, flush_seconds)
 
     # --- receiving --------------------------------------------------------------------------------
 
-    async def _read(self, stream: Stream, cluster: int, exact: int | None) -> None:
+    async def _read(self, stream: Stream) -> None:
         events = self.events
         while (body := await stream.receive()) is not None:
             head = WatchHead.decode(body)
             if head.canceled:
                 raise refusal(head)
-            _check_cluster(head, cluster)
-            now = time.monotonic()
-            if events.add(body, head.fragment, max(now_ms(), self.tail.end_ms)):
-                self._heard_at = now
-                if events.size and not events.stamped:
-                    self._late |= not self._reached or now > self._reached.monotonic + LATE_SECONDS
-            elif not head.created and head.revision >= events.first:
-                events.pass_first()
-            if events.opening and not self.continues:
-                self._compare(*events.opening, exact)
+            self._check_cluster(head.header.cluster_id)
+            try:
+                if events.add(body, head.fragment, self._time_of_arrival()):
+                    self._heard_at = time.monotonic()
+                elif not head.created and head.revision >= events.first:
+                    events.pass_first()
+            finally:        # The revisions before an error are stored too.
+                if events.opening and not self.continues:
+                    self._resume(Fingerprints(*events.opening))
             while self._probes and self._probes[0].revision <= events.last:
-                self._reached, self._heard_at = self._probes.popleft(), now
+                self._reached, self._heard_at = self._probes.popleft(), time.monotonic()
             if events.size >= FILE_BYTES:
                 self._due.set()
                 self._room.clear()
                 await self._room.wait()
         raise ConnectionLost("the member has ended the watch")
 
-    def _compare(self, full: int, public: int, exact: int | None) -> None:
-        """Checks that the cluster has the archive's last revision. Errors: StoreReplacedError."""
-        if self.tail.name and full != self.tail.fingerprint:
-            if public != self.tail.fingerprint or exact not in (None, full):
-                raise StoreReplacedError(f"its revision {self.tail.last} is not the archived one")
-            if exact is None and not self.events.stamped:
-                raise StoreReplacedError("that can't be ruled out, because an encrypted archive "
-                                         f"can't compare etcd's revision {self.tail.last}")
-        self.exact, self.continues = full, True
+    def _time_of_arrival(self) -> int:
+        """Dates etcd's events. As on a leader, the time stands still after a small step back."""
+        now = now_ms()
+        if not now < self._arrival_ms <= now + CLOCK_STEP_MS_MAX:
+            self._arrival_ms = now
+        return self._arrival_ms
 
-    async def _probe(self, stream: Stream, cluster: int) -> None:
+    def _resume(self, found: Fingerprints) -> None:
+        if self.tail.name:
+            self._resumer.compare(self.tail, found, self.events.stamped)
+            self._resumer.remember(self.tail, found)
+        self.continues = True
+
+    def _check_cluster(self, cluster: int) -> None:
+        if cluster not in (0, self._start.cluster):
+            raise StoreReplacedError(
+                f"its cluster ID has changed from {self._start.cluster:x} to {cluster:x}")
+
+    async def _probe(self, stream: Stream) -> None:
         while True:
-            started, known = (time.monotonic(), now_ms()), self.events.last
-            found = await self._client.range(NO_KEY)
-            _check_cluster(found, cluster)
-            if found.revision < max(known, self.events.first):
-                raise StoreReplacedError(f"its revision has gone back to {found.revision}")
-            self._probes.append(Probe(found.revision, *started))
+            known = max(self.events.last, self.archived)
+            found = await self._client.probe()
+            self._check_cluster(found.cluster)
+            if found.revision < known:
+                raise StoreReplacedError(
+                    f"it is at revision {found.revision}, but the timeline has reached {known}")
+            self._probes.append(found)
             if self.events.size < FILE_BYTES:
                 stream.send(PROGRESS_REQUEST)
                 waited = time.monotonic() - max(self._heard_at, self._probes[0].monotonic)
@@ -206,33 +252,36 @@ class ChangeCapture:
                 continue
             if self.events.size or not self.tail.name:
                 await self._store_events()
-            elif reached and self._needs_empty_file(reached.time_ms):
-                await self._append(self.tail._replace(
-                    first=self.tail.last + 1, start_ms=reached.time_ms, end_ms=reached.time_ms,
-                    late=False), b"", {})
+            elif reached and (is_last or reached.monotonic > self._empty_file_at):
+                await self._store_empty_file(reached)
             if reached:
-                self._on_stored(reached)
+                self._on_stored(self.tail.timeline, reached)
 
-    def _needs_empty_file(self, time_ms: int) -> bool:
-        pause = 0 if self._ended else min(EMPTY_FILE_MS, self.tail.end_ms - self._changed_ms)
-        return time_ms > self.tail.end_ms + pause
+    async def _store_empty_file(self, probe: Probe) -> None:
+        idle_seconds = max(0, probe.monotonic - self._changed_at)
+        self._empty_file_at = probe.monotonic + min(idle_seconds, EMPTY_FILE_SECONDS)
+        if probe.revision == self.tail.last and probe.time_ms != self.tail.end_ms:
+            await self._append(self.tail._replace(
+                first=self.tail.last + 1, start_ms=probe.time_ms, end_ms=probe.time_ms), b"", {})
 
     async def _store_events(self) -> None:
         data, start_ms, end_ms, leases = self.events.take()
+        if not data:        # The first revision of a new or restored cluster has no events.
+            start_ms = end_ms = self._start.time_ms
         assert self.events.closing
-        exact, public = self.events.closing
-        self._changed_ms = end_ms or now_ms()
-        file = self.tail._replace(
-            first=self.tail.last + bool(self.tail.name), last=self.events.last,
-            start_ms=start_ms or self._changed_ms, end_ms=self._changed_ms,
-            fingerprint=public if self._archive.keys.encrypts else exact, late=self._late)
-        self._late, self._heard_at = False, time.monotonic()
+        prints = Fingerprints(*self.events.closing)
+        file = ChangeFile(
+            self.tail.timeline, self.tail.last + 1 if self.tail.name else self.tail.last,
+            self.events.last, start_ms, end_ms,
+            prints.without_contents if self._archive.keys.encrypts else prints.with_contents)
+        self._heard_at = self._changed_at = time.monotonic()
+        self._empty_file_at = 0.0
         self._room.set()
         self._unknown_leases |= leases
         found = await self._look_up(list(self._unknown_leases))
         await self._append(file, data, dict.fromkeys(leases, 0) | found)
         self._unknown_leases.difference_update(found)
-        self.exact = exact
+        self._resumer.remember(self.tail, prints)
 
     async def _look_up(self, leases: list[int]) -> dict[int, int]:
         """Returns the leases' TTLs, as far as the cluster answers."""
@@ -252,8 +301,9 @@ class ChangeCapture:
         """Stores the next file, retrying until that works. It replaces an empty file before it."""
         before = self.tail
         for failures in count():
-            file = file._replace(hour=max(hour_now(), before.hour))
             try:
+                if failures and await in_thread(partial(self._was_overtaken, file)):
+                    raise UnavailableError("another archiver has continued the timeline meanwhile")
                 self.tail = await in_thread(
                     partial(write_changes, self._archive, file, data, leases))
                 break
@@ -261,12 +311,11 @@ class ChangeCapture:
                 pause = Backoff(TICK_SECONDS, RETRY_SECONDS_MAX).pause(failures, random_fraction())
                 self._log(f"the changes can't be stored, the next try is in {pause:.1f}s: {error}")
                 await asyncio.sleep(pause)
-        if before.name and before.is_empty and not file.late:
+        if before.is_empty:
             with suppress(KvnodeError, OSError):    # an empty file that stays does no harm
                 await in_thread(partial(self._archive.storage.remove, [before.name]))
 
-
-def _check_cluster(response: Response, cluster: int) -> None:
-    if response.header.cluster_id not in (0, cluster):
-        raise StoreReplacedError(
-            f"its cluster ID has changed from {cluster:x} to {response.header.cluster_id:x}")
+    def _was_overtaken(self, file: ChangeFile) -> bool:
+        """While this site was cut off, a copy of its cluster may have taken over the timeline."""
+        stored = list_files(self._archive.storage, file.timeline, file.first)
+        return any(other.label() != file.label() for other in stored)

@@ -1,80 +1,197 @@
-"""Writes, lists and reads the change files of an archive. Callers: the rest of backup/.
+"""Names, writes and lists the change files of an archive. Callers: the rest of backup/.
 
-    changes/0001-CLUSTER/2027-01-05T14/FIRST-LAST-START-END-FINGERPRINT[-late]-WRITER-<SHA-256>.zst
-            timeline     hour of writing
-
-A *timeline* is a run of one cluster's revisions that the archiver has seen without a break. Each
-has a new number, and its own snapshots, whose manifests name it.
+    changes/TIMELINE/small/LAST-FIRST-START-END-FINGERPRINT-<SHA-256>.zst
+    changes/TIMELINE/merged/LAST-FIRST-START-END-FINGERPRINT-<SHA-256>.merged    see backup/merging
 
 A file holds the revisions FIRST to LAST, which were written from START to END, in milliseconds
-since 1970. An *empty file* has no revisions (FIRST is LAST + 1). It says that LAST was still the
-newest at END. FINGERPRINT identifies the events of LAST, so that an archiver can tell whether a
-cluster continues this timeline. `late` says that the times are those of a delayed arrival from
-etcd. WRITER is random, and keeps two archivers apart.
+since 1970. FINGERPRINT identifies the events of LAST. Revisions have 19 digits, and LAST comes
+first. So a listing can begin at the file that holds a given revision.
 
-The data is a protobuf message:
+An *empty file* has no revisions: FIRST is LAST + 1. It says that LAST was still the newest at END.
 
-    1 format    2 the name up to WRITER    3 leases (LeaseGrantResponse)    11 events (mvccpb.Event)
+The data of a small file is a protobuf message:
+
+    1 format    2 its `label`    3 leases (LeaseGrantResponse)    11 events (mvccpb.Event)
 
 Invariants:
-  1. A file holds whole revisions, and never changes. Files of two archivers may overlap.
-  2. Names suffice to list, resume and prune. So none of these needs a private key.
+  1. A file holds whole revisions, and never changes. The files of two archivers may overlap.
+  2. The clock does not jump inside a file. So the names show every jump.
+  3. Names suffice to list, resume, merge and prune. None of these needs a private key.
 """
 
 from __future__ import annotations
 
 import re
-import secrets
-import time
-from collections import deque
-from collections.abc import Callable, Iterable, Iterator, Mapping
-from concurrent.futures import Future, ThreadPoolExecutor
-from datetime import datetime, timedelta
-from typing import NamedTuple, TypeVar
+from collections.abc import Iterable, Iterator, Mapping
+from dataclasses import dataclass
+from typing import NamedTuple
 
 from kvnode.backup.archive import TIMELINE, Archive
 from kvnode.backup.packing import SUFFIX
 from kvnode.backup.storage import Storage
 from kvnode.base.errors import CorruptionError, DecodeError, require_format
-from kvnode.base.times import to_ms
+from kvnode.base.limits import CLOCK_STEP_MS_MAX
 from kvnode.client.messages import message
 from kvnode.client.results import Event, GrantResult, Result
 
 ROOT = "changes"
-FORMAT = 1
+SMALL, MERGED = "small", "merged"
+FORMAT = 2
 DATA_BYTES_MAX = (1 << 31) - 1      # the limit of a protobuf message
-AHEAD = 8
-"""So many files or folders are fetched at once, because an object store takes long for each."""
 
-_HOUR = re.compile(r"[0-9]{4}-[0-9]{2}-[0-9]{2}T[0-9]{2}")
-_FILE = re.compile("([0-9]{1,19})-" * 4 + "([0-9a-f]{8})(-late)?-[0-9a-f]{8}" + SUFFIX)
-
-_Item = TypeVar("_Item")
-_Fetched = TypeVar("_Fetched")
+_STEM = "([0-9]{19})-([0-9]{19})-([0-9]{1,14})-([0-9]{1,14})-([0-9a-f]{8})"
+_NAMES = {SMALL: re.compile(_STEM + SUFFIX), MERGED: re.compile(_STEM + r"-[0-9a-f]{64}\.merged")}
 
 
 class ChangeFile(NamedTuple):
-    """What the name of a change file says. `name` is "" until the file is stored."""
+    """What a listing says about a file. `name` is its path, or "" until it is stored."""
 
     timeline: str
-    hour: str
     first: int
     last: int
     start_ms: int
     end_ms: int
     fingerprint: int
-    late: bool = False
     name: str = ""
+    size: int = 0
 
     @property
     def is_empty(self) -> bool:
         return self.first > self.last
 
     @property
-    def label(self) -> str:
-        """The path up to WRITER."""
-        return (f"{ROOT}/{self.timeline}/{self.hour}/{self.first:012}-{self.last:012}-"
-                f"{self.start_ms}-{self.end_ms}-{self.fingerprint:08x}{'-late' * self.late}")
+    def is_merged(self) -> bool:
+        return self.name.endswith(MERGED)
+
+    def label(self, kind: str = SMALL) -> str:
+        """Returns the path without the checksum."""
+        return (f"{folder_of(self.timeline, kind)}/{self.last:019}-{self.first:019}-"
+                f"{self.start_ms}-{self.end_ms}-{self.fingerprint:08x}")
+
+    def steps_back_from(self, before: ChangeFile) -> bool:
+        """Whether the clock was set back between a file and this one, which continues it."""
+        overlaps = self.first <= before.last
+        return not overlaps and self.start_ms < before.end_ms - CLOCK_STEP_MS_MAX
+
+
+@dataclass
+class Run:
+    """Files that hold the revisions `first` to `last` without a hole, ordered by revision."""
+
+    first: int
+    last: int
+    files: list[ChangeFile]
+
+    def holds(self, file: ChangeFile) -> bool:
+        """Whether the run makes a file redundant. An empty file at its end still tells a time."""
+        return self.first <= file.first <= self.last and file.last <= self.last
+
+    def continues(self, revision: int) -> bool:
+        """Whether the run leads from a snapshot of this revision to `last`."""
+        return self.first - 1 <= revision <= self.last
+
+
+def runs_of(files: Iterable[ChangeFile]) -> list[Run]:
+    """Divides the files of a timeline wherever a revision is missing."""
+    runs: list[Run] = []
+    for file in sorted(files):
+        if not runs or file.first > runs[-1].last + 1:
+            runs.append(Run(file.first, file.last, []))
+        runs[-1].files.append(file)
+        runs[-1].last = max(runs[-1].last, file.last)
+    return runs
+
+
+# --- timelines ------------------------------------------------------------------------------------
+
+
+def number_of(timeline: str) -> int:
+    return int(timeline.partition("-")[0])
+
+
+def cluster_of(timeline: str) -> str:
+    """Returns the cluster's ID in hexadecimal digits."""
+    return timeline.partition("-")[2]
+
+
+def in_order(timelines: Iterable[str]) -> list[str]:
+    return sorted(timelines, key=lambda timeline: (number_of(timeline), timeline))
+
+
+def list_timelines(storage: Storage) -> list[str]:
+    """Returns the names of the timelines that have a folder, the lowest number first."""
+    return in_order(filter(TIMELINE.fullmatch, storage.listing(ROOT).folders))
+
+
+def folder_of(timeline: str, kind: str) -> str:
+    return f"{ROOT}/{timeline}/{kind}"
+
+
+# --- listing --------------------------------------------------------------------------------------
+
+
+def maybe_parse(timeline: str, kind: str, name: str, size: int) -> ChangeFile | None:
+    """Returns what a name without its folder says, unless it is not that of a change file."""
+    match = _NAMES[kind].fullmatch(name)
+    if not match:
+        return None
+    last, first, start, end, fingerprint = match.groups()
+    return ChangeFile(timeline, int(first), int(last), int(start), int(end), int(fingerprint, 16),
+                      f"{folder_of(timeline, kind)}/{name}", size)
+
+
+def scan(storage: Storage, timeline: str, kind: str, after: str = "") -> Iterator[ChangeFile]:
+    """Yields the SMALL or the MERGED files whose names sort after a text, by last revision."""
+    for name, size in storage.scan(folder_of(timeline, kind), after):
+        if file := maybe_parse(timeline, kind, name, size):
+            yield file
+
+
+def list_files(storage: Storage, timeline: str, since: int = 0) -> list[ChangeFile]:
+    """Returns the files that reach the revision `since`, ordered by revision.
+
+    It leaves out small files that have been merged.
+    """
+    files = set(_scan_both(storage, timeline, since))
+    if len(runs_of(files)) > 1:     # A listing can miss a file that is added while it runs.
+        end = max(file.last for file in files)
+        files = {file for file in _scan_both(storage, timeline, since) if file.first <= end + 1}
+    return sorted(files)
+
+
+def last_file(storage: Storage, timeline: str) -> ChangeFile | None:
+    """Returns the timeline's *tail*, the file with its newest revision, if it has any file."""
+    return tail_of(_scan_both(storage, timeline, 0))
+
+
+def tail_of(files: Iterable[ChangeFile]) -> ChangeFile | None:
+    return max(files, key=lambda file: (file.last, file.is_empty, file.end_ms), default=None)
+
+
+def _scan_both(storage: Storage, timeline: str, since: int) -> Iterator[ChangeFile]:
+    start = f"{since:019}"
+    yield from _scan_unmerged(
+        storage, timeline, start, runs_of(scan(storage, timeline, MERGED, start)))
+    # If a merge has removed small files meanwhile, their merged file is there by now.
+    yield from scan(storage, timeline, MERGED, start)
+
+
+def _scan_unmerged(
+    storage: Storage, timeline: str, after: str, merged: list[Run]
+) -> Iterator[ChangeFile]:
+    """Skips what `merged` holds. Without the right to delete, that is millions of files."""
+    while True:
+        for file in scan(storage, timeline, SMALL, after):
+            run = next((run for run in merged if run.holds(file)), None)
+            if run:
+                after = f"{run.last:019}-{run.last + 1:019}"
+                break
+            yield file
+        else:
+            return
+
+
+# --- the data of a small file ---------------------------------------------------------------------
 
 
 class _Head(Result):
@@ -88,7 +205,7 @@ class _Events(Result, numbers=(11,)):
 
 
 class Changes(NamedTuple):
-    """The contents of a change file. Only the revisions `first` to `last` of it are wanted."""
+    """The contents of a small file. Only the revisions `first` to `last` of it are wanted."""
 
     file: ChangeFile
     first: int
@@ -107,99 +224,34 @@ class Changes(NamedTuple):
         return [event for event in events if self.first <= event.kv.mod_revision <= self.last]
 
 
-def hour_now() -> str:
-    return time.strftime("%Y-%m-%dT%H", time.gmtime())
-
-
-def end_of_hour(hour: str) -> int:
-    """Returns the time in milliseconds by which the files of a folder had been written."""
-    return to_ms(datetime.fromisoformat(f"{hour}Z") + timedelta(hours=1))
-
-
-def cluster_of(timeline: str) -> str:
-    """Returns the cluster's ID in hexadecimal digits."""
-    return timeline.partition("-")[2]
-
-
-def next_timeline(known: list[str], cluster: str) -> str:
-    """Returns the name of a new timeline. Two archivers that start together choose the same."""
-    return f"{_number_of(known[-1]) + 1 if known else 1:04}-{cluster}"
-
-
-def _number_of(timeline: str) -> int:
-    return int(timeline.partition("-")[0])
-
-
-def list_timelines(storage: Storage) -> list[str]:
-    """Returns the names of the timelines, oldest first."""
-    return sorted(filter(TIMELINE.fullmatch, storage.listing(ROOT).folders),
-                  key=lambda timeline: (_number_of(timeline), timeline))
-
-
-def list_hours(storage: Storage, timeline: str) -> list[str]:
-    """Returns the folders of a timeline, oldest first."""
-    return sorted(filter(_HOUR.fullmatch, storage.listing(f"{ROOT}/{timeline}").folders))
-
-
-def list_files(storage: Storage, timeline: str, hour: str) -> list[ChangeFile]:
-    """Returns the files of one folder, ordered by their revisions."""
-    folder, found = f"{ROOT}/{timeline}/{hour}", []
-    for name in storage.listing(folder).files:
-        if match := _FILE.fullmatch(name):
-            first, last, start, end, fingerprint, late = match.groups()
-            found.append(ChangeFile(timeline, hour, int(first), int(last), int(start), int(end),
-                                    int(fingerprint, 16), bool(late), f"{folder}/{name}"))
-    return sorted(found)
-
-
-def last_file(storage: Storage, timeline: str) -> ChangeFile | None:
-    """Returns the file with the newest revision of a timeline, if it has any file."""
-    found: list[ChangeFile] = []
-    folders = 0
-    for hour in reversed(list_hours(storage, timeline)):
-        files = list_files(storage, timeline, hour)
-        found += files
-        folders += bool(files)
-        if folders == 2:    # the clocks of two archivers may disagree about the hour
-            break
-    return max(found, key=lambda file: (file.last, file.end_ms), default=None)
+def encode_changes(file: ChangeFile, events: bytes, leases: Mapping[int, int]) -> bytes:
+    """Returns the data of a small file. `events` come from a ChangeBuffer."""
+    grants = [message(None, id, ttl) for id, ttl in leases.items()]
+    return message(FORMAT, file.label(), grants) + events
 
 
 def write_changes(
     archive: Archive, file: ChangeFile, events: bytes, leases: Mapping[int, int]
 ) -> ChangeFile:
-    """Stores what a ChangeBuffer has collected, and returns `file` with its name.
+    """Stores a small file, and returns `file` with its name.
 
     Durability: on return. Errors: the storage's.
     """
-    head = message(FORMAT, file.label, [message(None, id, ttl) for id, ttl in leases.items()])
-    name = archive.files.write(f"{file.label}-{secrets.token_hex(4)}", head + events)
+    name = archive.files.write(file.label(), encode_changes(file, events, leases))
     return file._replace(name=name)
 
 
-def read_changes(archive: Archive, file: ChangeFile) -> Changes:
-    """Reads and checks a file.
+def decode_changes(archive: Archive, file: ChangeFile, stored: bytes) -> Changes:
+    """Checks and unpacks the stored bytes of a small file.
 
-    Errors: CorruptionError, NewerFormatError, NoKeyError, FileNotFoundError.
+    Errors: CorruptionError, NewerFormatError, NoKeyError.
     """
-    data = archive.files.read(file.name, DATA_BYTES_MAX)
+    data = archive.files.unpack(file.name, stored, DATA_BYTES_MAX)
     try:
         head = _Head.decode(data)
     except DecodeError as error:
         raise CorruptionError(f"this file is malformed ({error})", file.name) from None
     require_format(file.name, head.format, FORMAT)
-    if head.label != file.label:
+    if head.label != file.name.rpartition("-")[0]:
         raise CorruptionError("this file was stored under another name", file.name)
     return Changes(file, file.first, file.last, data, {one.id: one.ttl for one in head.leases})
-
-
-def fetch_ahead(fetch: Callable[[_Item], _Fetched], items: Iterable[_Item]) -> Iterator[_Fetched]:
-    """Like `map`, but works on up to AHEAD items at once."""
-    with ThreadPoolExecutor(AHEAD) as pool:
-        started: deque[Future[_Fetched]] = deque()
-        for item in items:
-            started.append(pool.submit(fetch, item))
-            if len(started) == AHEAD:
-                yield started.popleft().result()
-        while started:
-            yield started.popleft().result()

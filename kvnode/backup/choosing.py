@@ -1,52 +1,71 @@
-"""Chooses the snapshot and the changes for a restore. Callers: cli/backup, drill.
+"""Chooses the snapshot and the changes for a restore. Callers: cli/backup, backup/source, drill.
 
-Invariant: a restore gets exactly the time or revision that was asked for, or is refused.
+Invariants:
+  1. A restore gets exactly the time or revision that was asked for, or is refused.
+  2. Among several timelines, only the one with both the highest number and the highest revision is
+     taken for the newest. If there is none, the user must give a name. No clock decides this.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterator
-from dataclasses import replace
-from typing import NamedTuple
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass, field
 
 from kvnode.backup.archive import Archive, Backup
-from kvnode.backup.changes import Changes
+from kvnode.backup.changes import Changes, cluster_of, number_of
+from kvnode.backup.expiries import expired_names
 from kvnode.backup.job import scratch, source_of
-from kvnode.backup.periods import (
-    NotArchivedError,
-    Period,
-    list_periods,
-    period_at,
-    period_with,
-    stranded,
-    time_text,
-    without_snapshot,
-)
+from kvnode.backup.periods import Period, Timeline, load_timelines, period_with, time_text
+from kvnode.backup.reading import SEE_LIST, NotArchivedError
 from kvnode.base.errors import CorruptionError
 from kvnode.etcd_snapshot.source import Source
 
+_OLDER_USERS = "The keys are exact, but users and roles may be older"
 
-class RestorePoint(NamedTuple):
+
+@dataclass
+class RestorePoint:
     """A snapshot, and the revision to restore. If that is later, `period` has the changes."""
 
     snapshot: Backup
     revision: int
     period: Period | None = None
+    older: list[Backup] = field(default_factory=list)
+    """The earlier snapshots from which the changes lead to the same revision, oldest first."""
+    warnings: list[str] = field(default_factory=list)
+    """What the user should know about this choice. `download` may add to it."""
 
     def download(self, archive: Archive, destination: str) -> Source:
-        """Opens a local copy of the snapshot. Errors: those of `Archive.read`."""
-        with scratch(destination) as file:
-            file.writelines(archive.read(self.snapshot))
-            return source_of(file)
+        """Opens a local copy of `snapshot`. If that is damaged, an older one takes its place.
+
+        Errors: those of `Archive.read`.
+        """
+        while True:
+            try:
+                with scratch(destination) as file:
+                    file.writelines(archive.read(self.snapshot))
+                    return source_of(file)
+            except CorruptionError as error:
+                if not self.older:
+                    raise
+                self.snapshot = self.older.pop()
+                self.warnings.append(f"a backup is damaged ({error}), so {self.snapshot.name} "
+                                     f"is used. {_OLDER_USERS}")
 
     def changes(self) -> Iterator[Changes]:
-        """Yields the changes after the snapshot. Errors: those of `Period.read`."""
+        """Yields the changes after the downloaded snapshot. Errors: those of ChangeReader."""
         if self.period:
-            yield from self.period.read(self.snapshot.revision + 1, self.revision)
+            yield from self.period.reader.read(self.snapshot.revision + 1, self.revision)
 
 
 def point_in(period: Period, revision: int, time_ms: int | None = None) -> RestorePoint:
-    return RestorePoint(period.snapshot_for(revision, time_ms), revision, period)
+    """Returns how to restore a revision of a period, with the users that it had at a time."""
+    usable = [one for one in period.snapshots if one.revision <= revision]
+    # A change of users makes no revision. So several snapshots may have the wanted one.
+    while (time_ms is not None and len(usable) > 1 and usable[-1].revision == revision
+           and usable[-1].time_ms > time_ms):
+        usable.pop()
+    return RestorePoint(usable[-1], revision, period, usable[:-1])
 
 
 def choose(
@@ -54,11 +73,13 @@ def choose(
 ) -> RestorePoint:
     """Returns how to restore a revision or a time, or else the newest state.
 
-    name: use only this timeline, or only this snapshot and the changes after it.
+    name: use only this timeline, or only this snapshot and the changes after it. It may have
+        expired.
     Errors: NotArchivedError, CorruptionError, NoKeyError, the storage's.
     """
-    backups = [one for one in archive.backups() if one.cluster]
-    periods = list_periods(archive)
+    listed = archive.backups()
+    backups = [one for one in listed if one.cluster]
+    expired: set[str] = set()
     if name:
         backups = [one for one in backups if name in (one.name, one.timeline)]
         if not backups:
@@ -66,71 +87,143 @@ def choose(
                 f"there is no backup {name}; `kvnode backup list` shows the names")
         if backups[0].name == name and not revision and time_ms is None:
             return RestorePoint(backups[0], backups[0].revision)
-        periods = [replace(one, snapshots=own, start_ms=max(one.start_ms, own[0].taken * 1000))
-                   for one in periods if (own := [it for it in one.snapshots if it in backups])]
-    if not backups:
-        raise NotArchivedError(f"there is no backup in {archive.storage.place}")
+    else:
+        expired = expired_names(archive.storage)
+        backups = [one for one in backups if not {one.name, one.timeline} & expired]
+        if not backups:
+            raise NotArchivedError(f"there is no backup in {archive.storage.place}")
+    timelines = [one for one in load_timelines(archive, backups, expired)
+                 if one.snapshots or not name]
     if time_ms is not None:
-        period = period_at(periods, time_ms)
-        if (revision := period.revision_at(time_ms)) < period.first:
-            raise NotArchivedError(f"backup {period.snapshots[0].name} is later than "
-                                   f"{time_text(time_ms)}; leave out its name")
-        return point_in(period, revision, time_ms)
+        point = _at_time(timelines, time_ms)
+    elif revision:
+        point = _at_revision(timelines, backups, revision)
+    else:
+        point = _newest(timelines, [one for one in backups if not one.timeline])
+    effect = _OLDER_USERS if point.period else "It may have been newer"
+    point.warnings += [f"the manifest of backup {one.name} is damaged. {effect}"
+                       for one in listed if not one.cluster]
+    return point
+
+
+# --- a time ---------------------------------------------------------------------------------------
+
+
+def _at_time(timelines: list[Timeline], time_ms: int) -> RestorePoint:
+    when = time_text(time_ms)
+    covering = [one for one in timelines if any(period.covers(time_ms) for period in one.periods)]
+    if not covering:
+        raise NotArchivedError(
+            f"the archive does not have {when}: {_why_not(timelines, time_ms)}; {SEE_LIST}")
+    timeline = _newest_timeline(covering, f"several timelines cover {when}")
+    period, *others = (one for one in timeline.periods if one.covers(time_ms))
+    if others:
+        raise NotArchivedError(f"{when} is in several periods; give a revision")
+    revision = period.revision_at(time_ms)
+    if revision < period.first:
+        raise NotArchivedError(f"backup {period.snapshots[0].name} is later than {when}")
+    point = point_in(period, revision, time_ms)
+    point.warnings += [_passed_over(one, timeline, "also covers that time")
+                       for one in covering if one is not timeline]
+    return point
+
+
+def _why_not(timelines: list[Timeline], time_ms: int) -> str:
+    eras = [era for one in timelines for period in one.periods for era in period.eras]
+    before = max((era.end_ms for era in eras if era.end_ms < time_ms), default=None)
+    after = min((era.start_ms for era in eras if era.start_ms > time_ms), default=None)
+    if before is not None and after is not None:
+        return f"it has a gap from {time_text(before)} to {time_text(after)}"
+    if before is not None:
+        return f"it ends at {time_text(before)}"
+    if after is not None:
+        return f"it begins at {time_text(after)}"
+    return "only `kvnode backup --follow` records times"
+
+
+# --- a revision -----------------------------------------------------------------------------------
+
+
+def _at_revision(timelines: list[Timeline], backups: list[Backup], revision: int) -> RestorePoint:
+    periods = [period for one in timelines for period in one.periods]
     if any(one.first <= revision <= one.last for one in periods):
         return point_in(period_with(periods, revision), revision)
-    if not revision and stranded(archive, backups[-1:], periods):
-        raise CorruptionError(f"{missing_after(backups[-1])}; give its name to restore it alone")
-    if periods and not revision:
-        newest = max(periods, key=lambda one: one.end_ms)
-        if all(one.timeline or one.taken * 1000 <= newest.end_ms for one in backups):
-            if not name:
-                _check_later_timelines(archive, newest, periods)
-            return _end_of(newest, periods)
-    return _among_snapshots(backups, revision)
-
-
-def _check_later_timelines(archive: Archive, newest: Period, periods: list[Period]) -> None:
-    """An old timeline must not pass for the newest state. Errors: CorruptionError."""
-    for tail in without_snapshot(archive, {one.timeline for one in periods}):
-        if tail.end_ms > newest.end_ms:
-            raise CorruptionError(
-                f"timeline {tail.timeline} is the newest, but has no intact snapshot; the name "
-                f"{newest.timeline} restores the state of {time_text(newest.end_ms)}")
-
-
-def _end_of(newest: Period, periods: list[Period]) -> RestorePoint:
-    if any(one.cluster != newest.cluster and one.end_ms > newest.start_ms for one in periods):
-        raise _several_clusters()
-    if newest.resumes:
-        raise CorruptionError(f"{missing_files(newest)}; --at {newest.last} restores the last "
-                              "revision before them")
-    return point_in(newest, newest.last)
-
-
-def _among_snapshots(backups: list[Backup], revision: int) -> RestorePoint:
-    """Returns the newest snapshot, or the oldest one that holds a revision."""
+    # A snapshot also has the history that the cluster had not compacted.
     holding = [one for one in backups if one.compacted <= revision <= one.revision]
-    if revision and not holding:
+    if not holding:
         raise NotArchivedError(f"no backup holds revision {revision}; `kvnode backup list` shows "
                                "which revisions each holds")
-    timelines = {one.timeline for one in holding if one.timeline}
-    if len({one.cluster for one in backups}) > 1 or len(timelines) > 1:
-        raise _several_clusters()
-    snapshot = holding[0] if revision else backups[-1]
-    return RestorePoint(snapshot, revision or snapshot.revision)
+    clusters = {one.cluster for one in holding}
+    if len(clusters) > 1 or len({one.timeline for one in holding if one.timeline}) > 1:
+        raise _ask(f"several clusters or timelines have revision {revision}", holding)
+    return RestorePoint(holding[0], revision)
 
 
-def _several_clusters() -> NotArchivedError:
-    return NotArchivedError("there are backups of several clusters; choose one by name from "
-                            "`kvnode backup list`")
+# --- the newest state -----------------------------------------------------------------------------
 
 
-def missing_files(period: Period) -> str:
-    """Describes the damage of a period whose `resumes` is set."""
-    return (f"the files for the revisions {period.last + 1} to {period.resumes - 1} of timeline "
-            f"{period.timeline} are missing")
+def _newest(timelines: list[Timeline], plain: list[Backup]) -> RestorePoint:
+    """`plain` are the backups without a timeline, in the order in which they were taken."""
+    if not timelines:
+        return _newest_plain(plain)
+    timeline = _newest_timeline(timelines, "several timelines could be the newest")
+    newest_number = max((one.number for one in timeline.snapshots), default=0)
+    if later := [one for one in plain if one.number >= newest_number]:
+        if later[-1].revision > timeline.last:
+            return _newest_plain(later)
+        if later[-1].cluster != cluster_of(timeline.name):
+            raise _ask("there are backups of several clusters", [timeline, later[-1]])
+    elif plain and plain[-1].revision > timeline.last:
+        raise _ask("several backups could be the newest", [plain[-1], timeline])
+    period = _last_period(timeline, timelines)
+    point = point_in(period, period.last)
+    point.warnings += [_passed_over(one, timeline, "has later times") for one in timelines
+                       if one is not timeline and one.tail and one.tail.end_ms > period.end_ms]
+    return point
 
 
-def missing_after(snapshot: Backup) -> str:
-    """Describes the damage around a stranded snapshot."""
-    return f"the change files that continue backup {snapshot.name} are missing"
+def _newest_timeline(timelines: list[Timeline], doubt: str) -> Timeline:
+    *others, newest = timelines
+    for other in others:
+        if number_of(other.name) == number_of(newest.name) or other.last > newest.last:
+            raise _ask(doubt, timelines)
+    return newest
+
+
+def _newest_plain(backups: list[Backup]) -> RestorePoint:
+    newest_of_each = list({one.cluster: one for one in backups}.values())
+    if len(newest_of_each) > 1:
+        raise _ask("there are backups of several clusters", newest_of_each)
+    newest = max(backups, key=lambda one: (one.number, one.revision))
+    highest = max(backups, key=lambda one: one.revision)
+    if highest.revision > newest.revision:
+        raise _ask("several backups could be the newest", [highest, newest])
+    return RestorePoint(newest, newest.revision)
+
+
+def _last_period(timeline: Timeline, timelines: list[Timeline]) -> Period:
+    """Returns the period at a timeline's end. An older state must not pass for the newest."""
+    if timeline.periods and timeline.periods[-1].last == timeline.last:
+        return timeline.periods[-1]
+    choices = [f"{period.timeline} --at {period.last}"
+               for one in timelines for period in one.periods[-1:]]
+    choices += [one.name for one in timeline.snapshots[-1:]]
+    raise CorruptionError(
+        f"timeline {timeline.name} is the newest, but {timeline.damage()[-1]}; for an older "
+        f"state, give {' or '.join(choices) or 'the name of a backup'}")
+
+
+def _passed_over(other: Timeline, chosen: Timeline, reason: str) -> str:
+    return (f"timeline {chosen.name} is used, because it is the newest. Timeline {other.name} "
+            f"{reason}; if you mean that one, give its name")
+
+
+def _ask(doubt: str, choices: Sequence[Timeline | Backup]) -> NotArchivedError:
+    lines = [f"{doubt}; choose one by its name:"]
+    for one in choices:
+        if isinstance(one, Backup):
+            lines.append(f"  {one.name}  revision {one.revision} of cluster {one.cluster}")
+        else:
+            until = f", {time_text(one.tail.end_ms)}" if one.tail else ""
+            lines.append(f"  {one.name}  up to revision {one.last}{until}")
+    return NotArchivedError("\n".join(lines))

@@ -9,7 +9,6 @@ from __future__ import annotations
 import os
 import tempfile
 import time
-from collections.abc import Callable
 from contextlib import closing
 from pathlib import Path
 from typing import BinaryIO, cast
@@ -48,33 +47,39 @@ def source_of(file: BinaryIO) -> Source:
     return Source(f"/proc/self/fd/{file.fileno()}")
 
 
-def take(
-    client: Client, archive: Archive, confirm: Callable[[Backup], Backup] | None = None
-) -> Backup:
-    """Stores a verified backup.
+def scratch_for(archive: Archive) -> BinaryIO:
+    """A plain snapshot must not touch the disk that holds encrypted backups."""
+    return scratch("" if archive.keys.encrypts else archive.storage.place)
 
-    confirm: the archiver's; it is called after the download, and returns the manifest to store.
-        The keys are then not counted, because that holds them all in memory.
-    Errors: those of the client, the archive and `confirm`; CorruptionError.
+
+def take(client: Client, archive: Archive) -> Backup:
+    """Stores a verified backup. Errors: those of `download` and of the archive."""
+    archive.refuse_plain_text()
+    with scratch_for(archive) as file:
+        return archive.add(file, download(client, file, count_keys=True))
+
+
+def download(client: Client, file: BinaryIO, count_keys: bool) -> Backup:
+    """Writes a snapshot into a scratch file, rewinds the file, and returns the manifest.
+
+    count_keys: counting holds all keys in memory.
+    Errors: the client's, CorruptionError.
     """
     taken = int(time.time())
     # A partitioned member may be stale, so get the current revision with a linearizable read.
     now = client.range(NO_KEY).header
-    # The plain snapshot must not touch the disk that holds encrypted backups.
-    with scratch("" if archive.keys.encrypts else archive.storage.place) as file:
-        receive(client.snapshot(), file)
-        with closing(source_of(file)) as source:
-            keys = 0 if confirm else int(source.summary()["totalKey"])
-            heads = read_heads(source.file)
-            revision = max(newest_revision(source.file), heads.revision_min)
-        if revision < now.revision:
-            raise UnavailableError(f"the member that sent the snapshot is at revision {revision}, "
-                                   f"but the cluster is at {now.revision}; try again")
-        size = file.tell()
-        file.seek(0)
-        manifest = Backup(
-            taken, f"{now.cluster_id:x}", revision, heads.revision_min, keys, size, heads.version)
-        return archive.add(file, confirm(manifest) if confirm else manifest)
+    receive(client.snapshot(), file)
+    with closing(source_of(file)) as source:
+        keys = int(source.summary()["totalKey"]) if count_keys else 0
+        heads = read_heads(source.file)
+        revision = max(newest_revision(source.file), heads.revision_min)
+    if revision < now.revision:
+        raise UnavailableError(f"the member that sent the snapshot is at revision {revision}, "
+                               f"but the cluster is at {now.revision}; try again")
+    size = file.tell()
+    file.seek(0)
+    return Backup(
+        taken, f"{now.cluster_id:x}", revision, heads.revision_min, keys, size, heads.version)
 
 
 def report(client: Client, backup: Backup) -> None:

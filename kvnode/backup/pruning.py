@@ -1,76 +1,195 @@
-"""Removes what an archive no longer needs. Caller: backup/archiver.
+"""Decides what has expired in an archive, and removes it. Callers: backup/archiver, cli/backup.
 
-Pruning has two steps. First an `Expiry` takes old snapshots off the list of periods. Their files
-are removed some hours later, so a restore that has already begun can finish.
+A restore of the oldest time to keep needs the last snapshot before that time, the *base*. The
+snapshots before the base expire, and with them the changes that lead to it:
+
+    snapshots    A ------- B ------- C ---|--- D ------- now
+                 expired   expired   base |<-- --keep -->|
+
+A timeline that has ended before that time expires as a whole.
+
+The archiver calls `expire`, which takes these off the list, and removes them a day later. Each
+call decides anew, so a corrected flag or clock brings them back. `prune` removes them at once.
 
 Invariants:
-  1. Every time within `keep` that could be restored still can.
-  2. An interruption, or a second pruner, leaves every listed period whole.
-  3. Backups that belong to no timeline are never touched.
+  1. Every time within `keep` that could be restored still can, even if one clock is wrong.
+  2. The newest state never expires, and nor does a backup that belongs to no timeline.
+  3. A snapshot is removed only if the next one has just been read, or with its whole timeline.
+  4. An interruption, or a second pruner, leaves every listed period whole.
 """
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterator
+from itertools import islice, takewhile
+from typing import NamedTuple
 
 from kvnode.backup.archive import Archive, Backup
-from kvnode.backup.changes import ROOT, last_file, list_files, list_hours, list_timelines
-from kvnode.backup.periods import Expiry, list_expiries, listed_snapshots
+from kvnode.backup.changes import MERGED, SMALL, folder_of
+from kvnode.backup.clocks import Clocks
+from kvnode.backup.expiries import Expiry, expired_names, list_expiries
+from kvnode.backup.periods import Timeline, load_timelines
 from kvnode.backup.storage import Storage
-from kvnode.base.atomic_file import PART
+from kvnode.base.errors import CorruptionError
 
-GRACE_MS = 6 * 3600 * 1000
-"""The time between the two steps, unless `keep` is shorter."""
+GRACE_MS = 86_400_000
+_REMOVED_AT_ONCE = 1000
+_LAST_REVISION = re.compile(r"\.?([0-9]{19})-")     # also matches what a killed writer has left
 
 
-def prune(archive: Archive, current: str, keep_ms: int, now_ms: int) -> Iterator[str]:
-    """Prunes all timelines, and yields a sentence for each removal.
+class Expired(NamedTuple):
+    """A snapshot with the changes up to the next one. Without `snapshot`, the whole timeline."""
 
-    The timeline `current` always keeps a snapshot. Errors: the storage's.
+    timeline: Timeline
+    snapshot: Backup | None = None
+
+    @property
+    def name(self) -> str:
+        return self.snapshot.name if self.snapshot else self.timeline.name
+
+    def __str__(self) -> str:
+        if self.snapshot:
+            return f"backup {self.name} (revision {self.snapshot.revision})"
+        return f"timeline {self.name} (up to revision {self.timeline.last})"
+
+
+# --- deciding -------------------------------------------------------------------------------------
+
+
+def find_expired(
+    timelines: list[Timeline], current: str, keep_ms: int, now: Clocks
+) -> list[Expired]:
+    """Returns what the last `keep_ms` don't need. `current` is the caller's own timeline, or ""."""
+    cutoff_ms = min(now) - keep_ms
+    in_use = _maybe_in_use(timelines, current)
+    expired = []
+    for timeline in timelines:
+        expired += [Expired(timeline, one) for one in _before_base(timeline, cutoff_ms, now)]
+        if timeline.name not in in_use and _last_written_ms(timeline) <= cutoff_ms:
+            expired.append(Expired(timeline))
+    return expired
+
+
+def _before_base(timeline: Timeline, cutoff_ms: int, now: Clocks) -> list[Backup]:
+    """Returns the snapshots before the base."""
+    usable = [snapshot for period in timeline.periods for snapshot in period.snapshots]
+    base = None
+    for snapshot in usable:
+        if snapshot.latest_ms <= cutoff_ms:
+            base = snapshot
+        elif snapshot.latest_ms <= max(now):
+            break       # It is young. So are all after it, whatever their times say.
+        # A time in the future was wrong, and says nothing.
+    return timeline.snapshots[: timeline.snapshots.index(base)] if base else []
+
+
+def _last_written_ms(timeline: Timeline) -> int:
+    times = [snapshot.latest_ms for snapshot in timeline.snapshots]
+    times += [era.end_ms for period in timeline.periods for era in period.eras]
+    if timeline.tail:
+        times.append(timeline.tail.end_ms)
+    return max(times)
+
+
+def _maybe_in_use(timelines: list[Timeline], current: str) -> set[str]:
+    """Returns the timelines that may have the newest state, however old they are."""
+    restorable = [timeline for timeline in timelines if timeline.periods]
+    if not restorable:
+        return {timeline.name for timeline in timelines}
+    highest_numbers = timelines[timelines.index(restorable[-1]) :]
+    highest_revision = max(restorable, key=lambda timeline: timeline.last)
+    return {current or highest_revision.name, *(timeline.name for timeline in highest_numbers)}
+
+
+# --- acting ---------------------------------------------------------------------------------------
+
+
+def expire(archive: Archive, current: str, keep_ms: int, now: Clocks) -> Iterator[str]:
+    """Notes what has expired, and removes what expired a day ago. Yields a sentence for each step.
+
+    keep_ms: 0 keeps everything.
+    Errors: CorruptionError if a damaged snapshot prevents a removal; the storage's.
     """
-    storage, backups = archive.storage, archive.backups()
-    for timeline in list_timelines(storage):
-        snapshots = listed_snapshots(storage, timeline, backups)
-        expiries = list_expiries(storage, timeline)
-        cutoff_ms, tail = now_ms - keep_ms, last_file(storage, timeline)
-        old = [one for one in snapshots if one.taken * 1000 <= cutoff_ms]
-        if timeline != current and tail and tail.end_ms < cutoff_ms and old == snapshots:
-            expiry = Expiry(max([tail.last, *(one.revision for one in old)]) + 1, 0, now_ms)
+    storage, expired = archive.storage, []
+    if keep_ms:
+        expired = find_expired(load_timelines(archive, archive.backups()), current, keep_ms, now)
+    yield from _bring_back(storage, expired)
+    # An expiry from the future was dated by a wrong clock, so its day begins again.
+    since_ms = {one.name: one.time_ms for one in list_expiries(storage)
+                if one.time_ms <= max(now) + GRACE_MS}
+    yield from _remove(archive, [one for one in expired if one.name in since_ms
+                                 and since_ms[one.name] + GRACE_MS <= min(now)])
+    for one in expired:
+        if one.name not in since_ms:
+            storage.write(Expiry(one.name, max(now)).path, b"")
+            yield f"{one} has expired; for one day, a longer --keep brings it back"
+
+
+def prune(archive: Archive, keep_ms: int, now: Clocks, dry_run: bool = False) -> Iterator[str]:
+    """Removes what has expired, and yields a sentence for each step. It needs no free space.
+
+    keep_ms: 0 removes only what an archiver has noted as expired.
+    Errors: as for `expire`.
+    """
+    expired = find_expired(load_timelines(archive, archive.backups()), "", keep_ms, now)
+    if not keep_ms:
+        noted = expired_names(archive.storage)
+        expired = [one for one in expired if one.name in noted]
+    if dry_run:
+        yield from (f"{one} would be removed" for one in expired)
+        return
+    if keep_ms:
+        yield from _bring_back(archive.storage, expired)
+    yield from _remove(archive, expired)
+
+
+def _bring_back(storage: Storage, expired: list[Expired]) -> Iterator[str]:
+    """Removes the expiries of everything else."""
+    names = {one.name for one in expired}
+    for expiry in reversed(list_expiries(storage)):
+        if expiry.name not in names:
+            storage.remove([expiry.path])
+            yield f"{expiry.name} no longer counts as expired"
+
+
+def _remove(archive: Archive, expired: list[Expired]) -> Iterator[str]:
+    """Removes snapshots before their changes, so that no listed period lacks a file."""
+    storage, names = archive.storage, {one.name for one in expired}
+    for timeline in {one.timeline.name: one.timeline for one in expired}.values():
+        if timeline.name in names:
+            old, kept_revision = timeline.snapshots, timeline.last + 1
         else:
-            expiry = Expiry(old[-1].revision, old[-1].taken, now_ms) if old[1:] else Expiry(0, 0, 0)
-        if expiry.revision and not any(expiry[:2] <= other[:2] for other in expiries):
-            storage.write(expiry.path(timeline), b"")
-        if ripe := [one for one in expiries if one.time_ms + min(GRACE_MS, keep_ms) <= now_ms]:
-            yield from _remove(archive, timeline, ripe[-1], backups)
-            storage.remove(one.path(timeline) for one in ripe)
-    if own := [one for one in backups if one.timeline == current]:
-        archive.remove_abandoned(own[-1])
-
-
-def _remove(
-    archive: Archive, timeline: str, expiry: Expiry, backups: list[Backup]
-) -> Iterator[str]:
-    for snapshot in backups:
-        if snapshot.timeline == timeline and expiry.covers(snapshot):
+            old = list(takewhile(lambda one: one.name in names, timeline.snapshots))
+            successor = timeline.snapshots[len(old)]
+            _check_successor(archive, successor)
+            kept_revision = successor.revision
+        for snapshot in old:
             archive.remove(snapshot)
-            yield f"backup {snapshot.name} is removed: --keep"
-    if count := _remove_changes(archive.storage, timeline, expiry.revision):
-        yield (f"{count} files of timeline {timeline} before revision {expiry.revision} are "
-               "removed: --keep")
+            yield f"{Expired(timeline, snapshot)} is removed"
+        if count := _remove_changes(storage, timeline.name, kept_revision):
+            yield (f"{count} files of timeline {timeline.name} before revision {kept_revision} "
+                   "are removed")
+        gone = names & {timeline.name, *(one.name for one in old)}
+        storage.remove([one.path for one in list_expiries(storage) if one.name in gone])
+
+
+def _check_successor(archive: Archive, snapshot: Backup) -> None:
+    try:
+        archive.verify(snapshot)
+    except CorruptionError as error:
+        raise CorruptionError(f"the backups before {snapshot.name} stay, because it is damaged "
+                              f"({error}); to give it up, remove {snapshot.name}.json") from None
 
 
 def _remove_changes(storage: Storage, timeline: str, revision: int) -> int:
-    """Removes the files that end before a revision, oldest first. Returns their number."""
+    """Removes the files that end before a revision. Returns their number."""
     count = 0
-    for hour in list_hours(storage, timeline):
-        files = list_files(storage, timeline, hour)
-        old = [file.name for file in files if file.last < revision]
-        storage.remove(old)
-        count += len(old)
-        if len(old) < len(files):
-            break
-        if old:     # what killed archivers have left
-            folder = f"{ROOT}/{timeline}/{hour}"
-            storage.remove(f"{folder}/{name}" for name in storage.listing(folder).files
-                           if name.endswith(PART))
+    for kind in SMALL, MERGED:
+        folder = folder_of(timeline, kind)
+        old = (f"{folder}/{name}" for name, _ in storage.scan(folder)
+               if (match := _LAST_REVISION.match(name)) and int(match[1]) < revision)
+        while some := list(islice(old, _REMOVED_AT_ONCE)):
+            storage.remove(some)
+            count += len(some)
     return count

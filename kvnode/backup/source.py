@@ -5,22 +5,24 @@ are loaded into a temporary SQLite database, which has no name, and keeps the me
 
 Invariants:
   1. An excerpt has the keys that a restore would have. It never spans a gap, or two timelines.
-  2. Whatever `replay` skips or can't date, `gaps` reports.
+  2. Whatever `replay` skips, `gaps` reports.
 """
 
 from __future__ import annotations
 
 import sqlite3
 import threading
+import warnings
 import weakref
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import closing
 from functools import cached_property
 from itertools import pairwise
 
 from kvnode.backup.archive import Archive
 from kvnode.backup.choosing import RestorePoint, choose
-from kvnode.backup.periods import NotArchivedError, Period, list_periods, period_with, time_text
+from kvnode.backup.periods import Period, list_periods, period_with, time_text
+from kvnode.backup.reading import NotArchivedError
 from kvnode.base.errors import DiskError
 from kvnode.base.times import from_ms, just_before, to_ms
 from kvnode.client.messages import prefix_range
@@ -39,12 +41,15 @@ _Row = tuple[bytes, int, int, int, bytes, int, int]
 class ArchiveSource(archives.RecordedPast):
     """An archive, or only its `timeline` of this name. `progress` counts the replayed revisions.
 
+    `warn` is told if a damaged snapshot or another timeline is passed over.
     Backups that were taken without --follow have keys, but no changes to replay.
     """
 
     def __init__(
-        self, archive: Archive, timeline: str = "", progress: Progress = no_progress
+        self, archive: Archive, timeline: str = "", progress: Progress = no_progress,
+        warn: Callable[[str], None] = warnings.warn,
     ) -> None:
+        self._warn = warn
         self._archive, self._timeline, self._progress = archive, timeline, progress
 
     @cached_property
@@ -65,13 +70,16 @@ class ArchiveSource(archives.RecordedPast):
             period_with(self._periods, last)
             raise NotArchivedError(f"the archive has a gap between the revisions {point.revision} "
                                    f"and {last}, so it can't tell what they changed")
-        return _Excerpt(self._archive, point, prefix, last or point.revision, self._progress)
+        excerpt = _Excerpt(self._archive, point, prefix, last or point.revision, self._progress)
+        for text in point.warnings:
+            self._warn(text)
+        return excerpt
 
     def replay(
         self, key: bytes, range_end: bytes, since: Point, until: Point
     ) -> Iterator[list[Event]]:
-        parts = [(one, *_bounds(one, since, until)) for one in self._periods]
-        return _replay(parts, key, range_end, self._progress)
+        parts = [(one, *_bounds(one, since, until)) for one in reversed(self._periods)]
+        return _replay(parts, key, range_end, self._progress, backward=True)
 
     def gaps(self, since: Point, until: Point) -> list[Gap]:
         found = []
@@ -80,10 +88,6 @@ class ArchiveSource(archives.RecordedPast):
             ends_earlier = until and after and _is_before_end(until, after)
             if not starts_later and not ends_earlier:
                 found.append(_gap_between(after, before))
-            for start, end in before.blind if before else ():
-                if ((isinstance(since, int) or to_ms(since) <= end)
-                        and (isinstance(until, int) or to_ms(until) > start)):
-                    found.append(Gap(from_ms(start), from_ms(end), _late_text(start, end)))
         return found
 
 
@@ -107,19 +111,15 @@ def _gap_between(after: Period | None, before: Period | None) -> Gap:
                from_ms(before.start_ms) if before else None, text, bool(after and before))
 
 
-def _late_text(start_ms: int, end_ms: int) -> str:
-    return (f"the changes from {time_text(start_ms)} to {time_text(end_ms)} show the time at which "
-            "they came late from etcd")
-
-
 def _bounds(period: Period, since: Point, until: Point) -> tuple[int, int]:
     """Returns the first and the last revision of a period's changes within the bounds."""
     def revision_at(time_ms: int) -> int:
-        if time_ms >= period.end_ms:
-            return period.last
-        # The changes of a blind span count as after any time inside it. `gaps` reports the span.
-        starts = [start for start, end in period.blind if start < time_ms < end]
-        return max(period.first, period.revision_at(starts[0] if starts else time_ms))
+        if not period.covers(time_ms):
+            if time_ms > period.end_ms:
+                return period.last
+            if time_ms < period.start_ms:
+                return period.first
+        return max(period.first, period.revision_at(time_ms))
 
     first = since if isinstance(since, int) else revision_at(to_ms(just_before(since))) + 1
     last = until if isinstance(until, int) else revision_at(to_ms(until))
@@ -127,14 +127,16 @@ def _bounds(period: Period, since: Point, until: Point) -> tuple[int, int]:
 
 
 def _replay(
-    parts: list[tuple[Period, int, int]], key: bytes, range_end: bytes, progress: Progress
+    parts: list[tuple[Period, int, int]], key: bytes, range_end: bytes, progress: Progress,
+    backward: bool = False,
 ) -> Iterator[list[Event]]:
     """Yields the changes of a key or a prefix. A part is a period, a first and a last revision."""
     parts = [(period, first, last) for period, first, last in parts if first <= last]
     done, total = 0, sum(last + 1 - first for _, first, last in parts)
     prefix = b"" if key == range_end == _NO_END else key
     for period, first, last in parts:
-        for changes in period.read(first, last):
+        read = period.reader.read_backward if backward else period.reader.read
+        for changes in read(first, last):
             if prefix in changes.data:      # far cheaper than decoding
                 yield [event for event in changes.events() if event.kv.key.startswith(prefix)
                        and (range_end or event.kv.key == key)]
@@ -168,8 +170,6 @@ class _Excerpt(archives.Excerpt):
         self._lock = threading.Lock()
         self._table = sqlite3.connect("", check_same_thread=False)
         weakref.finalize(self, self._table.close)
-        changes = self.past_events(
-            *prefix_range(prefix), start_revision=point.snapshot.revision + 1)
         progress("downloading", 0, None)
         insert = "REPLACE INTO keys VALUES (?, ?, ?, ?, ?, ?, ?)"
         try:
@@ -177,6 +177,8 @@ class _Excerpt(archives.Excerpt):
             self._table.execute(
                 f"CREATE TABLE keys ({', '.join(_COLUMNS)}, since, UNIQUE (key, since))")
             self._table.executemany(insert, _snapshot_rows(archive, point, prefix))
+            changes = self.past_events(     # The download may have chosen an older snapshot.
+                *prefix_range(prefix), start_revision=point.snapshot.revision + 1)
             self._table.executemany(insert, (_row(event.kv, max(first, event.kv.mod_revision))
                                              for events in changes for event in events))
         except sqlite3.OperationalError as error:

@@ -42,7 +42,7 @@ from kvnode.cli.snapshot import RESTORE_FLAGS, restore_member
 
 if TYPE_CHECKING:
     from kvnode.backup.archive import Archive, Backup
-    from kvnode.backup.periods import Period
+    from kvnode.backup.periods import Period, Timeline
 
 _Row = tuple[dict[str, Any], str]
 """An item of `backup list`, for JSON and as a line."""
@@ -65,7 +65,7 @@ def _address(text: str) -> tuple[str, int]:
 
 
 @client_command(
-    "[list|verify|restore]",
+    "[list|verify|restore|prune]",
     _PLACE,
     switch("follow", "Keep running and also store every change, so that any second restores"),
     seconds("every", "With --follow, take a new snapshot this often  [24h]", 0),
@@ -78,7 +78,7 @@ def _address(text: str) -> tuple[str, int]:
 def take(args: Args) -> None:
     """Takes a compressed backup, and verifies it by reading it back.
 
-    See also `kvnode backup list --help`, `verify` and `restore`.
+    See also `kvnode backup list --help`, `verify`, `restore` and `prune`.
 
     kvnode backup --archive /var/backups/kvnode --keep-last 30           for cron
     kvnode backup --archive s3://bucket/folder --follow --keep 30d       to go back to any second
@@ -92,7 +92,7 @@ def take(args: Args) -> None:
     used, or /tmp, or memory. After an interruption, the next backup skips the parts that are
     already stored. The exit status is 0 if the backup is verified.
     """
-    positional(args, 0, "backup expects list, verify, restore, or only flags",
+    positional(args, 0, "backup expects list, verify, restore, prune, or only flags",
                "`kvnode backup --archive PLACE` takes a backup")
     if args.keep and not args.follow:
         raise Fault("--keep needs --follow", EXIT_ARGS, "--keep-last 30 keeps 30 plain backups")
@@ -137,6 +137,8 @@ def _follow(args: Args, archive: Archive) -> None:
             raise Fault(f"can't listen on {host}:{port}: {error.strerror}", EXIT_IO,
                         "choose another --listen-metrics") from None
     warn_if_unavailable(args)
+    if args.keep:
+        _log(f"--keep is {duration(args.keep)}: anything older expires")
 
     async def run() -> None:
         running = asyncio.create_task(archiver.run())
@@ -179,10 +181,13 @@ def list_backups(args: Args) -> None:
 
     kvnode backup list --archive s3://bucket/folder
     """
+    from kvnode.backup.expiries import expired_names
     from kvnode.backup.periods import list_periods
 
     archive = open_archive(args)
-    rows = [*map(_backup_row, archive.backups()), *_period_rows(list_periods(archive))]
+    expired = expired_names(archive.storage)
+    rows = [_backup_row(one, bool({one.name, one.timeline} & expired)) for one in archive.backups()]
+    rows += _period_rows(list_periods(archive))
     if args.write_out == "json":
         write_line(json.dumps([row for row, _ in rows]))
     elif rows:
@@ -191,18 +196,17 @@ def list_backups(args: Args) -> None:
         report(f"Note: there is no backup in {args.archive}")
 
 
-def _backup_row(backup: Backup) -> _Row:
-    row = {"type": "backup", **vars(backup), "encrypted": backup.encrypted}
-    del row["parts"], row["users"], row["format"]
+def _backup_row(backup: Backup, expired: bool) -> _Row:
+    row = {"type": "backup", **vars(backup), "encrypted": backup.encrypted, "expired": expired}
+    del row["parts"], row["users"], row["time_ms"], row["latest_ms"], row["format"]
     return row, (f"{backup.name}  revisions {backup.compacted} to {backup.revision}, "
                  f"{human_bytes(backup.bytes)}, cluster {backup.cluster}"
-                 f"{', encrypted' * backup.encrypted}" if backup.cluster
+                 f"{', encrypted' * backup.encrypted}{', expired' * expired}" if backup.cluster
                  else f"{backup.name}  damaged")
 
 
 def _period_rows(periods: list[Period]) -> Iterator[_Row]:
-    from kvnode.backup.choosing import missing_files
-    from kvnode.backup.periods import time_text
+    from kvnode.backup.periods import missing_files, time_text
 
     def span(kind: str, start_ms: int, end_ms: int, text: str, **more: object) -> _Row:
         start, end = time_text(start_ms), time_text(end_ms)
@@ -210,18 +214,21 @@ def _period_rows(periods: list[Period]) -> Iterator[_Row]:
         return row, f"{kind:6}  {start} to {end}  {text}"
 
     covered_ms = 0
-    for one in sorted(periods, key=lambda one: one.start_ms):
-        if 0 < covered_ms < one.start_ms:
-            yield span("gap", covered_ms, one.start_ms, "can't be restored")
-        covered_ms = max(covered_ms, one.end_ms)
+    for one in periods:
         damage = f"; damaged: {missing_files(one)}" if one.resumes else ""
-        yield span("period", one.start_ms, one.end_ms,
-                   f"revisions {one.first} to {one.last}, timeline {one.timeline}{damage}",
-                   timeline=one.timeline, cluster=one.cluster, first=one.first, last=one.last,
-                   damaged=bool(damage))
-        for kind, spans in ("late", one.blind), ("twice", one.twice):
-            for start_ms, end_ms in spans:
-                yield span(kind, start_ms, end_ms, "can be restored only by revision")
+        for era in one.eras:
+            if 0 < covered_ms < era.start_ms and not any(
+                    other.covers(covered_ms + 1) for other in periods):
+                yield span("gap", covered_ms, era.start_ms, "can't be restored")
+            covered_ms = era.end_ms
+            first = one.first if era is one.eras[0] else era.files[0].first
+            last = era.files[-1].last
+            yield span("period", era.start_ms, era.end_ms,
+                       f"revisions {first} to {last}, timeline {one.timeline}{damage}",
+                       timeline=one.timeline, cluster=one.cluster, first=first, last=last,
+                       damaged=bool(damage))
+        for start_ms, end_ms in one.twice:
+            yield span("twice", start_ms, end_ms, "can be restored only by revision")
 
 
 @client_command(
@@ -233,45 +240,53 @@ def verify(args: Args) -> int:
 
     Without --identity, it checks only the checksums of an encrypted backup. The exit status is 1 if
     a backup is damaged, if the identity does not decrypt one, if there are no backups, or if the
-    archive differs from the cluster. With --against, TMPDIR needs twice the size of the database.
+    archive differs from the cluster. --against also fails if no archiver stores the cluster's
+    present state within 30 s. For it, TMPDIR needs twice the size of the database.
 
     kvnode backup verify --archive /var/backups/kvnode
     kvnode backup verify --archive s3://bucket/folder --against http://10.0.0.1:2379
     """
-    from kvnode.backup.choosing import missing_after
-    from kvnode.backup.periods import list_periods, stranded, without_snapshot
-    from kvnode.drill import compare, verify_period
+    from kvnode.backup.expiries import expired_names
+    from kvnode.backup.periods import load_timelines
+    from kvnode.drill import compare
 
     if args.against == "":
         raise Fault("--against is empty", EXIT_ARGS, "give an endpoint of the cluster")
     archive = open_archive(args)
-    backups = archive.backups()
-    periods = all_periods = list_periods(archive)
+    expired = set() if args.positional else expired_names(archive.storage)
+    backups = [one for one in archive.backups() if not {one.name, one.timeline} & expired]
+    timelines = load_timelines(archive, backups, expired)
     if names := args.positional:
         for name in set(names) - {it for one in backups for it in (one.name, one.timeline) if it}:
             raise Fault(f"there is no backup {name}", hint="`kvnode backup list` shows the names")
         backups = [one for one in backups if one.name in names or one.timeline in names]
-        periods = [one for one in periods if one.timeline in names]
+        timelines = [one for one in timelines if one.name in names]
     elif not backups:
         raise Fault(f"there is no backup in {args.archive}")
     if args.against:        # first, because the cluster will compact the archive's last revision
         with connect(args, args.against, _CALL_SECONDS) as client:
-            same = compare(archive, periods, client)
+            same = compare(archive, [one.name for one in timelines], client)
         write_line(f"{same.timeline}: revision {same.revision} is restored, and its {same.keys} "
                    f"keys equal the cluster's, which is now at revision {same.cluster_revision}")
     passed = [_check(one.name, partial(archive.verify, one)) for one in backups]
-    alone = stranded(archive, backups, all_periods)
-    for one in alone:
-        passed.append(False)
-        report(f"{one.timeline}: damaged: {missing_after(one)}")
-    known = {one.timeline for one in periods} | {one.timeline for one in alone}
-    for tail in () if names else without_snapshot(archive, known):
-        passed.append(False)
-        report(f"{tail.timeline}: its changes can't be restored, because it has no snapshot",
-               "a new timeline gets one soon. Otherwise put back its .json file, or give it up: "
-               f"remove the folder changes/{tail.timeline}")
-    passed += [_check(one.timeline, partial(verify_period, one)) for one in periods]
+    passed += map(_check_timeline, timelines)
     return 0 if all(passed) else EXIT_ERROR
+
+
+def _check_timeline(timeline: Timeline) -> bool:
+    """Reads the changes of every period. Prints the result, and returns whether it has passed."""
+    def verify() -> bool:
+        readable = [one.reader.verify(one.first + 1, one.last) for one in timeline.periods]
+        if damage := timeline.damage():
+            raise CorruptionError("; ".join(damage))
+        return all(readable)
+
+    if not timeline.snapshots:
+        report(f"{timeline.name}: {timeline.damage()[0]}",
+               "a new timeline gets one soon. Otherwise put back its .json file, or give it up: "
+               f"remove the folder changes/{timeline.name}")
+        return False
+    return _check(timeline.name, verify)
 
 
 def _check(name: str, verify: Callable[[], bool]) -> bool:
@@ -319,4 +334,35 @@ def restore(args: Args) -> None:
                    partial(point.download, archive), point.revision, changes=point.changes())
 
 
-backup = {"": take, "list": list_backups, "verify": verify, "restore": restore}
+@command(
+    "", _PLACE,
+    Flag("keep", "Keep only this much of the past, such as 7d  [what the archiver keeps]", 0,
+         "DURATION", parse=_period_to_keep),
+    switch("dry-run", "Print what would be removed, but remove nothing"))
+def prune(args: Args) -> None:
+    """Removes what has expired at once, and for good. The archiver would wait for a day.
+
+    It needs no cluster and no free space. The newest state always stays, and so do backups that
+    were taken without --follow. --keep counts back from the last write to the archive.
+
+    kvnode backup prune --archive /var/backups/kvnode
+    kvnode backup prune --archive /var/backups/kvnode --keep 7d --dry-run
+    """
+    from kvnode.backup import pruning
+    from kvnode.backup.clocks import Clocks, now_ms, storage_ms
+
+    positional(args, 0, "backup prune takes only flags")
+    archive = open_archive(args)
+    if not archive.backups():
+        raise Fault(f"there is no backup in {args.archive}")
+    now = Clocks(now_ms(), storage_ms(archive.storage))
+    has_found = False
+    for text in pruning.prune(archive, round(args.keep * 1000), now, args.dry_run):
+        write_line(text)
+        has_found = True
+    if not has_found:
+        report("Note: nothing has expired",
+               "a shorter --keep removes more, but never the newest snapshot or later changes")
+
+
+backup = {"": take, "list": list_backups, "verify": verify, "restore": restore, "prune": prune}

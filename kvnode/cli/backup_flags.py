@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING
 from kvnode.base.errors import CallerError
 from kvnode.cli.fault import EXIT_ARGS, Fault
 from kvnode.cli.flags import Args, Flag
+from kvnode.cli.printing import report
 
 if TYPE_CHECKING:
     from kvnode.backup.archive import Archive
@@ -44,7 +45,8 @@ def open_source(args: Args, progress: Progress) -> ArchiveSource | None:
         return None
     from kvnode.backup.source import ArchiveSource
 
-    return ArchiveSource(open_archive(args), args.timeline, progress)
+    return ArchiveSource(open_archive(args), args.timeline, progress,
+                         lambda text: report(f"Warning: {text}"))
 
 
 def open_archive(args: Args) -> Archive:

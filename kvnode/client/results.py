@@ -144,9 +144,13 @@ class RangeResult(Response, numbers=(1, 2, 3, 4, 1000)):
 
 
 class RevisionAtResult(Response):
-    """`revision_at` is the last revision at or before the requested time."""
+    """`revision_at` is the last revision at or before the requested time.
+
+    `now_ms` is Unix time by the member's clock, if the request has asked for it.
+    """
 
     revision_at: int
+    now_ms: int
 
 
 class PutResult(Response):

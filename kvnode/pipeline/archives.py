@@ -68,6 +68,7 @@ class RecordedPast(ABC):
     ) -> Iterator[list[Event]]:
         """Yields the changes of a key or a prefix with their stamps, in lists of whole revisions.
 
+        The newest list comes first, so the caller can stop early. Inside a list, revisions ascend.
         A bound of 0 is open. It continues after a gap, so the caller must report `gaps`.
         """
 

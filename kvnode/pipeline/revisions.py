@@ -69,26 +69,32 @@ def history(
     span, exclusions = _select(prefix, key, exclude)
     since, until = _check_period(since, until)
 
-    def select(replay: Iterable[list[Event]]) -> History:
+    def select(found: Iterable[Revision], newest_first: bool = False) -> History:
         revisions: deque[Revision] = deque(maxlen=limit)
+        add = revisions.append if newest_first else revisions.appendleft
         unknown = 0
-        for one in _revisions(replay, exclusions):
+        for one in found:
             shown = author_text(one.stamp)
             if one.stamp is None and isinstance(since, datetime):
                 unknown += 1
             elif author is None or author in (shown, one.stamp and one.stamp.author):
-                revisions.appendleft(one)
+                add(one)
+                if newest_first and len(revisions) == limit:
+                    break
             elif shown == UNKNOWN:
                 unknown += 1
         return History(list(revisions), 0, unknown)
 
     if isinstance(client, RecordedPast):
-        return replace(select(client.replay(*span, since, until)), gaps=client.gaps(since, until))
+        backward = (one for events in client.replay(*span, since, until)
+                    for one in reversed(list(_revisions([events], exclusions))))
+        return replace(select(backward, newest_first=True), gaps=client.gaps(since, until))
     first, last = _find_period(client, since, until)
     compacted = 0
     while True:
         try:
-            found = select(_replay(client, span, compacted or first, last, progress))
+            replay = _replay(client, span, compacted or first, last, progress)
+            found = select(_revisions(replay, exclusions))
         except CompactedError as error:
             compacted = error.revision
             if 0 < last < compacted:

@@ -5,6 +5,7 @@ A change file holds events as a WatchResponse does, in field 11.
 Invariants:
 1. `take` returns only whole revisions, without a hole, wherever the fragments end.
 2. Every collected event has a stamp. One that arrives without gets the time of its arrival.
+3. The times of what `take` returns neither step back nor leap forward.
 """
 
 from libc.stdint cimport int64_t, uint8_t, uint32_t
@@ -21,9 +22,12 @@ from kvnode._core.bytes.protobuf_fields cimport (
 )
 from kvnode._core.bytes.slices cimport bytes_of, slice_of
 
-from kvnode.base.errors import DecodeError, StoreReplacedError
+from kvnode.base.errors import DecodeError, StoreReplacedError, UnavailableError
+from kvnode.base.limits import CLOCK_LEAP_MS
 
 kv_crc_init()
+
+cdef int64_t leap_ms = CLOCK_LEAP_MS
 
 cdef enum:
     EVENTS = 11
@@ -139,7 +143,8 @@ cdef class ChangeBuffer:
     def add(self, bytes response not None, bint fragment, int64_t now_ms):
         """Adds the events of a WatchResponse, and returns their number.
 
-        Errors: DecodeError; StoreReplacedError if a revision is left out or repeated.
+        Errors: DecodeError; StoreReplacedError if a revision is left out or repeated;
+        UnavailableError if the clock has jumped. Then store what came before, and watch anew.
         """
         cdef Fields message = fields_of(slice_of(response).p, len(response))
         cdef Change change
@@ -148,7 +153,7 @@ cdef class ChangeBuffer:
         while next_change(&message, &change):
             parts = parts_of(&change)
             if change.revision != self.revision:
-                self.begin_revision(change.revision, parts.time_ms or max(now_ms, self.time_ms))
+                self.begin_revision(change.revision, parts.time_ms or now_ms)
             self.full_crc = add_contents(self.full_crc, &parts)
             self.public_crc = add_numbers(self.public_crc, &parts)
             self.stamped = parts.time_ms != 0
@@ -187,6 +192,8 @@ cdef class ChangeBuffer:
             self.pass_first()
         if revision - 1 != self.last:
             raise StoreReplacedError(f"its revision {revision} follows {self.last}")
+        if self.size and not self.last_ms <= time_ms <= self.last_ms + leap_ms:
+            raise UnavailableError(f"the time jumps at revision {revision}, so a new file begins")
         self.revision = revision
         self.time_ms = time_ms
         self.full_crc = self.public_crc = 0

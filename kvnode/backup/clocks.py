@@ -1,0 +1,37 @@
+"""Reads the two clocks that must agree before anything expires. Callers: backup/, cli/backup."""
+
+from __future__ import annotations
+
+import time
+from contextlib import suppress
+from typing import NamedTuple
+
+from kvnode.backup.changes import last_file, list_timelines
+from kvnode.backup.storage import Storage
+
+
+class Clocks(NamedTuple):
+    """One moment by two clocks, in milliseconds since 1970."""
+
+    own_ms: int
+    second_ms: int
+    """The node's time. On etcd, and without a cluster, it is the storage's."""
+
+
+def now_ms() -> int:
+    return time.time_ns() // 1_000_000
+
+
+def storage_ms(storage: Storage) -> int:
+    """Returns when the storage last received a change file, by its own clock, or else 0.
+
+    An archiver writes one every few seconds. Asking writes nothing, so it works on a full volume.
+    Errors: the storage's.
+    """
+    newest = 0.0
+    for timeline in list_timelines(storage):
+        while tail := last_file(storage, timeline):
+            with suppress(FileNotFoundError):       # The archiver has just replaced it.
+                newest = max(newest, storage.modified(tail.name))
+                break
+    return int(newest * 1000)
