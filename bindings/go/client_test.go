@@ -78,6 +78,32 @@ func TestPublish(t *testing.T) {
 	wantError(t, err, kvnode.ErrConflict)
 }
 
+func TestStamps(t *testing.T) {
+	client, ctx, key := connect(t, node)
+	keys, second := kvnode.Prefix(t.Name()), []byte(t.Name()+"2")
+	puts := []*pb.PutRequest{{Key: key}, {Key: second}}
+	must(client.Publish(ctx, &kvnodepb.PublishRequest{Puts: puts, Message: "why"}))
+	found := must(client.Range(ctx, kvnode.WithStamps(keys)))
+	stamp := kvnode.RangeStamps(found)[found.Kvs[1].ModRevision]
+	wanted := kvnode.Stamp{Time: stamp.Time, Author: "127.0.0.1", Kind: kvnode.AuthorAddress, Message: "why"}
+	if stamp != wanted || time.Since(stamp.Time).Abs() > time.Hour {
+		t.Fatal(stamp)
+	}
+	watch := &pb.WatchCreateRequest{Key: keys.Key, RangeEnd: keys.RangeEnd, PrevKv: true}
+	for r, err := range client.Watch(ctx, kvnode.WithStamps(watch)) {
+		if must(r, err).Created {
+			puts[0].Key = []byte(t.Name() + "new")
+			must(client.Publish(ctx, &kvnodepb.PublishRequest{Puts: puts, Message: "again"}))
+			continue
+		}
+		stamps, last := kvnode.WatchStamps(r), r.Events[1]
+		if stamps[last.Kv.ModRevision].Message != "again" || stamps[last.PrevKv.ModRevision] != stamp {
+			t.Fatal(stamps)
+		}
+		break
+	}
+}
+
 func TestCloseEndsALease(t *testing.T) {
 	client, ctx, _ := connect(t, node)
 	lease := must(client.Lease(ctx, 600))

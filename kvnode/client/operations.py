@@ -290,7 +290,8 @@ class Operations:
         guards: further keys that must not have changed, as `kvnode.client.messages.RangeGuard`.
         excluded: patterns of keys that guards ignore, each like `"/app/*.lock".split("*")`.
         leases: for those keys of `puts` that get a lease, that lease or its ID.
-        message: why the change is made. It becomes a part of the revision's stamp.
+        message: why the change is made. It becomes a part of the revision's stamp. If the store is
+            full, deletes succeed without it.
         """
         body = messages.publish_request(
             puts, deletes, compared_at, guards, excluded, leases, message)

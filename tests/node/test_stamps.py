@@ -6,18 +6,20 @@ import base64
 import http.client
 import json
 import time
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from contextlib import closing
 from pathlib import Path
 from typing import Any
 
 import grpc
 import pytest
+from google.protobuf.json_format import MessageToDict, ParseDict
 
 from kvnode.base.codes import Code, Kind
 from kvnode.cli.main import run
+from kvnode.client.results import TxnResult, WatchResult
 from kvnode.proto import rpc_pb2 as pb
-from kvnode.proto.kv_pb2 import Event, Stamp
+from kvnode.proto.kv_pb2 import Event, KeyValue, Stamp
 from kvnode.proto.kvnodepb_pb2 import PublishRequest, RevisionAtRequest, RevisionAtResponse
 from kvnode.proto.v3lock_pb2 import LockRequest, UnlockRequest
 from tests.support.authority import Authority, client_context
@@ -66,6 +68,22 @@ def events(binding: Binding, number: int, count: int, key: bytes, **fields: Any)
     while len(found) < count:
         found += pb.WatchResponse.FromString(binding.message(number).body).events
     return found
+
+
+def take_stamps(kvs: Iterable[KeyValue]) -> dict[int, str]:
+    """Requires a stamp in just the first key of each revision. Removes it, and returns messages."""
+    messages: dict[int, str] = {}
+    for kv in kvs:
+        assert kv.HasField("stamp") == (kv.mod_revision not in messages)
+        messages.setdefault(kv.mod_revision, kv.stamp.message)
+        kv.ClearField("stamp")
+    return messages
+
+
+def publish_in_turns(server: Server, puts: list[pb.PutRequest], count: int) -> dict[int, str]:
+    """Gives neighbouring keys different revisions. Returns the messages by revision."""
+    requests = [PublishRequest(puts=puts[n::count], message=f"Größe {n}") for n in range(count)]
+    return {server.done(PUBLISH, one).header.revision: one.message for one in requests}
 
 
 def as_json(**fields: Any) -> bytes:
@@ -139,32 +157,61 @@ def test_an_expiry_differs_from_a_revoke(server: Server, binding: Binding) -> No
     {}, {"keys_only": True}, {"keys_only": True, "sort_target": "VALUE"}, {"sort_order": "DESCEND"},
     {"limit": 3},
 ])
-def test_every_kind_of_read_adds_only_the_stamps(
-    server: Server, binding: Binding, options: dict[str, Any]
+def test_every_kind_of_read_adds_each_stamp_once(
+    node: Node, server: Server, binding: Binding, options: dict[str, Any]
 ) -> None:
     """The values make the response long, and put some lengths just below a longer varint."""
     sizes = [*range(70, 130), *range(16_330, 16_390, 3), 70_000]
     puts = [pb.PutRequest(key=b"r/%d" % size, value=bytes(size)) for size in sizes]
-    server.done(PUBLISH, PublishRequest(puts=puts, message="Größer"))
-    stamp = stamp_of(server, b"r/70")
-    assert stamp.message == "Größer"
+    messages = publish_in_turns(server, puts, 31)
     request = pb.RangeRequest(key=b"r/", range_end=b"r0", **options)
     expected = server.done("KV/Range", request).kvs
-    for kv in expected:
-        assert not kv.HasField("stamp")
-        kv.stamp.CopyFrom(stamp)
+    assert not any(kv.HasField("stamp") for kv in expected)
     request.stamps = True
     read, write = {"request_range": request}, {"request_delete_range": {"key": b"none"}}
     stream = server.channel.unary_stream(Kind.RANGE_STREAM.request.rpc)
-    for found in (
+    parts = [pb.RangeStreamResponse.FromString(part).range_response
+             for part in stream(request.SerializeToString(), timeout=20)]
+    wholes = [
         server.done("KV/Range", request),
         pb.RangeResponse.FromString(binding.ask(Kind.RANGE, request.SerializeToString()).body),
-        server.done("KV/Txn", pb.TxnRequest(success=[read])).responses[0].response_range,
+        server.done("KV/Txn", pb.TxnRequest(success=[read, read])).responses[1].response_range,
         server.done("KV/Txn", pb.TxnRequest(success=[read, write])).responses[0].response_range,
-        pb.RangeStreamResponse.FromString(
-            b"".join(stream(request.SerializeToString(), timeout=20))).range_response,
-    ):
-        assert found.kvs == expected
+        ParseDict(post(node, "kv/range", **MessageToDict(request)), pb.RangeResponse()),
+    ]
+    for found in wholes + parts:
+        assert take_stamps(found.kvs).items() <= messages.items()
+    assert all(found.kvs == expected for found in wholes)
+    assert [kv for part in parts for kv in part.kvs] == list(expected)
+
+
+def test_each_message_of_a_watch_carries_its_stamps_once(server: Server, binding: Binding) -> None:
+    puts = [pb.PutRequest(key=b"w/%d" % n, value=bytes(60_000)) for n in range(40)]
+    messages = publish_in_turns(server, puts, 3)
+    change = PublishRequest(puts=puts[:1], deletes=[one.key for one in puts[1:]], message="gone")
+    revision = server.done(PUBLISH, change).header.revision
+    messages[revision] = "gone"
+    for number, (options, message_count, event_count) in enumerate([
+        ({}, 1, 40), ({"fragment": True}, 2, 40), ({"filters": ["NOPUT"]}, 1, 39),
+    ], 2):
+        binding.stream(number, Kind.WATCH, watch(
+            b"w/", b"w0", start_revision=revision, stamps=True, prev_kv=True, **options))
+        _, *bodies = (binding.message(number).body for _ in range(1 + message_count))
+        for body in bodies:
+            sent = pb.WatchResponse.FromString(body).events
+            assert take_stamps(kv for one in sent for kv in (one.kv, one.prev_kv)) == messages
+        decoded = [kv for body in bodies for one in WatchResult.decode(body).events
+                   for kv in (one.kv, one.prev_kv)]
+        assert len(decoded) == 2 * event_count
+        assert all(kv.stamp.message == messages[kv.mod_revision] for kv in decoded)
+
+
+def test_the_client_shares_a_stamp_only_within_its_range() -> None:
+    bare, stamped = {"mod_revision": 2}, {"mod_revision": 2, "stamp": {"time_ms": 5}}
+    ranges = [stamped, {"mod_revision": 3}, bare], [bare]
+    response = pb.TxnResponse(responses=[{"response_range": {"kvs": kvs}} for kvs in ranges])
+    found = TxnResult.decode(response.SerializeToString()).responses
+    assert [kv.stamp and kv.stamp.time_ms for one in found for kv in one.kvs] == [5, None, 5, None]
 
 
 def test_only_the_watchers_that_ask_get_stamps(server: Server, binding: Binding) -> None:

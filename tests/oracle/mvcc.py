@@ -248,11 +248,14 @@ class Mvcc:
         more = 0 < req.limit < len(kvs)
         if more:
             kvs = kvs[: req.limit]
-        out = sub(1, head)
+        out, stamped = sub(1, head), set()
         for kv in kvs:
             if req.keys_only:
                 kv = KeyValue(kv.key, kv.create, kv.mod, kv.version, b"", kv.lease)
-            stamp = self.stamps.by_revision[kv.mod].field() if req.stamps else b""
+            stamp = b""
+            if req.stamps and kv.mod not in stamped:
+                stamp = self.stamps.by_revision[kv.mod].field()
+                stamped.add(kv.mod)
             out += sub(2, kv.encode() + stamp)
         return out + num(3, more) + num(4, count)
 
@@ -260,7 +263,7 @@ class Mvcc:
 
     def write(self, writer: Writer, key: bytes, kv: KeyValue | None) -> None:
         if writer.sub == 0:
-            stamp, author = self.stamps.add(writer.main)
+            stamp, author = self.stamps.add(writer.main, self.no_space)
             if any(stamp):
                 self.fold_event(EVENT_STAMP, stamp.time_ms, author, 0, stamp.message)
         self.keys.setdefault(key, []).append(Version(writer.main, writer.sub, kv))
@@ -486,11 +489,14 @@ class Mvcc:
                 self.fold_event(EVENT_LEASE_CHECKPOINT, id_, lease.remaining)
         return sub(1, self.head(self.revision)), self.outcome(Kind.LEASE_CHECKPOINT, False)
 
+    @property
+    def no_space(self) -> bool:
+        return any(alarm == 1 for alarm, _ in self.alarms)
+
     def check_alarms(self, *, writes: bool) -> None:
-        kinds = {alarm for alarm, _ in self.alarms}
         if 2 in {alarm for alarm, _ in self.alarms - self.of_one}:
             raise Refused(Code.CORRUPT)
-        if writes and 1 in kinds:
+        if writes and self.no_space:
             raise Refused(Code.NO_SPACE)
 
     def outcome(self, kind: int, partial: bool, tail: bytes = b"") -> bytes:

@@ -32,6 +32,17 @@ def conflicts(mvcc: Mvcc, req: Publish) -> bool:
                for guard in req.guards))
 
 
+def kept_message(mvcc: Mvcc, req: Publish) -> bytes:
+    """Deletes alone are charged for their message, and go on without it if there is no room."""
+    if not req.puts and any(map(mvcc.latest, req.deletes)):
+        try:
+            mvcc.check_alarms(writes=True)
+            mvcc.charge_space(len(req.message))
+        except Refused:
+            return b""
+    return req.message
+
+
 def publish(mvcc: Mvcc, req: Publish) -> tuple[bytes, bytes]:
     keys: set[bytes] = set()
     for put in req.puts:
@@ -43,7 +54,7 @@ def publish(mvcc: Mvcc, req: Publish) -> tuple[bytes, bytes]:
     if req.revision and conflicts(mvcc, req):
         raise Refused(Code.CONFLICT)
     mvcc.charge_space(sum(map(mvcc.admit_put, req.puts), len(req.message) if req.puts else 0))
-    mvcc.stamps.asked = mvcc.stamps.asked._replace(message=req.message)
+    mvcc.stamps.asked = mvcc.stamps.asked._replace(message=kept_message(mvcc, req))
     before, writer = mvcc.revision, Writer(mvcc.revision + 1)
     for put in req.puts:
         mvcc.do_put(writer, put)

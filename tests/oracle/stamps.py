@@ -30,13 +30,15 @@ class Stamps:
     ordinals: dict[int, dict[bytes, int]] = field(default_factory=dict)     # by kind and name
     asked: Stamp = field(default_factory=Stamp)     # by the current request
 
-    def add(self, revision: int) -> tuple[Stamp, int]:
+    def add(self, revision: int, no_space: bool) -> tuple[Stamp, int]:
         """Stamps a new revision. Returns the stamp, and its author's number."""
         stamp = self.asked
         last = self.by_revision[next(reversed(self.by_revision))].time_ms if self.by_revision else 0
         if stamp.time_ms and last - 60_000 <= stamp.time_ms < last:
             stamp = stamp._replace(time_ms=last)
         known = self.ordinals.setdefault(stamp.kind, {})
+        if no_space and stamp.kind != USER and stamp.author and stamp.author not in known:
+            stamp = stamp._replace(author=b"other")
         if stamp.author and (stamp.kind == USER or len(known) < AUTHORS_MAX):
             known.setdefault(stamp.author, len(known) + 1)
         ordinal = known.get(stamp.author, 0)

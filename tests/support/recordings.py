@@ -5,6 +5,7 @@ from __future__ import annotations
 import io
 import time
 from collections.abc import Sequence
+from itertools import groupby
 
 from kvnode.backup.archive import Archive, Backup
 from kvnode.backup.changes import ChangeFile, cluster_of, write_changes
@@ -39,8 +40,8 @@ class Recording:
     ) -> None:
         response = rpc_pb2.WatchResponse(events=events)
         stamp = kv_pb2.Stamp(time_ms=time_ms, author="alice", kind=kv_pb2.Stamp.USER)
-        for event in response.events:
-            event.kv.stamp.CopyFrom(stamp)
+        for _, revision in groupby(response.events, lambda event: event.kv.mod_revision):
+            next(revision).kv.stamp.CopyFrom(stamp)
         hour = time.strftime("%Y-%m-%dT%H", time.gmtime(time_ms // 1000))
         file = ChangeFile(self.timeline, hour, first, self.last, time_ms, time_ms, 0, late)
         write_changes(self.archive, file, response.SerializeToString(), {})

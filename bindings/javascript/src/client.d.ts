@@ -23,6 +23,8 @@ export interface ClientOptions {
  * Keys and values are Buffers, or strings that are sent as UTF-8. Revisions and lease IDs are
  * BigInts. A wrong argument is rejected with a TypeError or a RangeError, and nothing is sent.
  * A request that fails is rejected with a KvnodeError.
+ *
+ * With the option `stamps`, each key has a `stamp`: the time, author and message of its revision.
  */
 export class Client {
   /** `endpoints` are the members' native URLs, as in ['tcp://127.0.0.1:2382']. */
@@ -39,12 +41,13 @@ export class Client {
 
   /** Reads a key. A `serializable` read needs no quorum, and may be stale. */
   get(
-    key: Data, options?: Pick<RangeRequest, 'revision' | 'serializable'>,
+    key: Data, options?: Pick<RangeRequest, 'revision' | 'serializable' | 'stamps'>,
   ): Promise<KeyValue | undefined>;
 
   /** Reads the keys with a prefix. An empty prefix selects all keys. */
   list(
-    prefix: Data, options?: Pick<RangeRequest, 'revision' | 'serializable' | 'limit' | 'keys_only'>,
+    prefix: Data,
+    options?: Pick<RangeRequest, 'revision' | 'serializable' | 'limit' | 'keys_only' | 'stamps'>,
   ): Promise<RangeResponse>;
 
   /** Deletes a key. Returns whether it existed. */
@@ -60,7 +63,8 @@ export class Client {
    * A `start_revision` of 0 means from now on.
    */
   watch(
-    key: Data, range_end?: Data, start_revision?: Integer, options?: { prev_kv?: boolean },
+    key: Data, range_end?: Data, start_revision?: Integer,
+    options?: { prev_kv?: boolean; stamps?: boolean },
   ): Promise<Watch>;
 
   /**

@@ -53,12 +53,12 @@ export class Client {
   }
 
   async get(key, options = {}) {
-    const range = { key, ...asOptions(options, 'revision', 'serializable') };
+    const range = { key, ...asOptions(options, 'revision', 'serializable', 'stamps') };
     return (await this.request('RANGE', range)).kvs[0];
   }
 
   async list(prefix, options = {}) {
-    const rest = asOptions(options, 'revision', 'serializable', 'limit', 'keys_only');
+    const rest = asOptions(options, 'revision', 'serializable', 'limit', 'keys_only', 'stamps');
     const key = asBytes('prefix', prefix).length > 0 ? prefix : '\0'; // A read needs a key.
     return this.request('RANGE', { key, range_end: prefixEnd(prefix), ...rest });
   }
@@ -80,7 +80,7 @@ export class Client {
   }
 
   async watch(key, range_end = '', start_revision = 0n, options = {}) {
-    const wanted = { key, range_end, start_revision, ...asOptions(options, 'prev_kv') };
+    const wanted = { key, range_end, start_revision, ...asOptions(options, 'prev_kv', 'stamps') };
     return Watch.open(this.#link, wanted, this.#timeout);
   }
 

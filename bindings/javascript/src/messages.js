@@ -69,7 +69,19 @@ export function encode(name, message) {
 export function decode(name, bytes) {
   const type = schemas.lookupType(name);
   // 64-bit integers become BigInt, because a Number would round the session ID.
-  return type.toObject(type.decode(bytes), { longs: BigInt, enums: String, defaults: true });
+  const message = type.toObject(type.decode(bytes), { longs: BigInt, enums: String, defaults: true });
+  shareStamps(message);
+  return message;
+}
+
+// Only the first key of a revision arrives with its stamp. This gives it to the others.
+function shareStamps({ kvs, events = [], responses = [] }) {
+  const stamps = new Map();
+  for (const kv of kvs ?? events.flatMap(event => [event.kv, event.prev_kv])) {
+    if (kv?.stamp) stamps.set(kv.mod_revision, kv.stamp);
+    else if (kv) kv.stamp = stamps.get(kv.mod_revision) ?? null;
+  }
+  for (const one of responses) shareStamps(one.response_range ?? one.response_txn ?? {});
 }
 
 export function prefixEnd(prefix) {

@@ -42,6 +42,22 @@ testClient('publish', async (client, key) => {
   await assert.rejects(client.publish([], { deletes: [key], revision }), { code: Code.CONFLICT });
 });
 
+testClient('stamps', async (client, key) => {
+  const [a, b, c] = ['a', 'b', 'c'].map(name => key + name);
+  await client.publish([[a, ''], [c, '']], { message: 'one' });
+  await client.publish([[b, '']], { message: 'two' });
+  const success = [{ request_range: { key, range_end: `${key}z`, stamps: true } }];
+  const { responses } = await client.request('TXN', { success: [{ request_txn: { success } }] });
+  const nested = responses[0].response_txn.responses[0].response_range;
+  for (const { kvs } of [await client.list(key, { stamps: true }), nested]) {
+    assert.deepEqual(kvs.map(kv => kv.stamp.message), ['one', 'two', 'one']);
+  }
+  const watch = await client.watch(key, `${key}z`, 0n, { prev_kv: true, stamps: true });
+  await client.publish([], { deletes: [a, b, c], message: 'gone' });
+  const { value: [, , { kv, prev_kv }] } = await watch[Symbol.asyncIterator]().next();
+  assert.deepEqual([kv.stamp.message, prev_kv.stamp.message], ['gone', 'one']);
+});
+
 testClient('wrong arguments', async (client, key) => {
   const txn = compare => client.request('TXN', { compare: [{ key, ...compare }] });
   const calls = [

@@ -4,7 +4,8 @@ A change file holds events as a WatchResponse does, in field 11.
 
 Invariants:
 1. `take` returns only whole revisions, without a hole, wherever the fragments end.
-2. Every collected event has a stamp. One that arrives without gets the time of its arrival.
+2. The first collected event of a revision has its stamp, and no other has. A revision that arrives
+   without one gets the time of its arrival.
 """
 
 from libc.stdint cimport int64_t, uint8_t, uint32_t
@@ -72,6 +73,17 @@ cdef Parts parts_of(const Change *change) noexcept nogil:
     return parts
 
 
+cdef kv_slice without_stamp(kv_slice kv) noexcept nogil:
+    """Returns a KeyValue without its last field, if that is the stamp."""
+    cdef Fields f = fields_of(kv.p, kv.n)
+    cdef size_t at = 0
+    while next_field(&f):
+        if f.tag == STAMP << 3 | 2 and f.r.p == f.r.end:
+            return kv_slice(kv.p, at)
+        at = f.r.p - kv.p
+    return kv
+
+
 cdef uint32_t add_numbers(uint32_t crc, const Parts *parts) noexcept nogil:
     cdef uint8_t numbers[32]
     kv_store_be64(numbers, parts.create_revision)
@@ -108,8 +120,8 @@ cdef class ChangeBuffer:
 
     `last` is the newest whole revision. `opening` has the fingerprints of `first` once that is
     whole, and `closing` those of `last`. Unless `keep_first` is set, the events of `first` are
-    dropped. `size` is the bytes that `take` would return. `stamped` says whether the latest event
-    came with a stamp.
+    dropped. `size` is the bytes that `take` would return. `stamped` says whether the latest
+    revision came with a stamp.
     """
 
     cdef readonly int64_t first, last
@@ -144,16 +156,19 @@ cdef class ChangeBuffer:
         cdef Fields message = fields_of(slice_of(response).p, len(response))
         cdef Change change
         cdef Parts parts
+        cdef bint begins
         cdef size_t count = 0
         while next_change(&message, &change):
             parts = parts_of(&change)
-            if change.revision != self.revision:
+            begins = change.revision != self.revision
+            if begins:
                 self.begin_revision(change.revision, parts.time_ms or max(now_ms, self.time_ms))
+                self.stamped = parts.time_ms != 0
+            parts.time_ms = self.time_ms if self.stamped else 0
             self.full_crc = add_contents(self.full_crc, &parts)
             self.public_crc = add_numbers(self.public_crc, &parts)
-            self.stamped = parts.time_ms != 0
             if self.keep_first or change.revision != self.first:
-                self.append(&change)
+                self.append(&change, begins)
                 if parts.lease:
                     self.new_leases.add(parts.lease)
             count += 1
@@ -207,9 +222,12 @@ cdef class ChangeBuffer:
             self.new_leases.clear()
         return 0
 
-    cdef int append(self, const Change *change) except -1:
+    cdef int append(self, const Change *change, bint begins) except -1:
+        """`begins`: it is the first event of its revision."""
         cdef kv_slice kv = change.kv
-        if not self.stamped:
+        if not begins:
+            kv = without_stamp(kv)      # each fragment repeats it
+        elif not self.stamped:
             kv_buf_clear(&self.kv)
             kv_put_bytes(&self.kv, kv.p, kv.n)
             kv_put_varint(&self.kv, STAMP << 3 | 2)

@@ -6,6 +6,9 @@ As in protobuf, fields may arrive in any order and the last value wins. Unknown 
 of the wrong wire type are skipped. A missing field gets its type's zero value. A missing message
 becomes None if its type is optional, and an empty message otherwise. Packed fields are not
 supported, because no response has any.
+
+In a list of keys or events, only the first key of a revision has its stamp. The decoder gives the
+same object to the others.
 """
 
 from cpython.object cimport Py_TYPE, PyObject, PyTypeObject
@@ -51,17 +54,29 @@ cdef struct Field:
     descrsetfunc set            # its `__set__`: with `setattr`, decoding takes 1.5 times as long
 
 
+cdef int share_stamp(kv, dict stamps) except -1:
+    """Remembers a key's stamp, or gives it that of an earlier key of its revision."""
+    if kv.stamp is None:
+        kv.stamp = stamps.get(kv.mod_revision)
+    else:
+        stamps[kv.mod_revision] = kv.stamp
+    return 0
+
+
 cdef class Shape:
     """The decoder for one class. `add` its fields in the order of their numbers."""
 
     cdef object cls
     cdef Field[FIELDS_MAX] fields
     cdef int count
+    cdef bint has_list
+    cdef int stamp_at           # the index of the field `stamp`, or -1
     cdef list descriptors
     cdef list details           # CHOICE: tuple of names; MESSAGE: Shape; ONE_OF: tuple of Shapes
 
     def __init__(self, cls not None):
         self.cls = cls
+        self.stamp_at = -1
         self.descriptors = []
         self.details = []
 
@@ -77,18 +92,24 @@ cdef class Shape:
             <PyObject *> descriptor, <descrsetfunc> setter)
         self.descriptors.append(descriptor)
         self.details.append(detail)
+        self.has_list |= many
+        if name == "stamp" and kind == MESSAGE:
+            self.stamp_at = self.count
         self.count += 1
 
     def decode(self, bytes data not None):
         """Returns an instance of the class. Errors: DecodeError."""
-        return self.read(slice_of(data), 0)
+        return self.read(slice_of(data), 0, None)
 
-    cdef object read(self, kv_slice s, int depth):
+    cdef object read(self, kv_slice s, int depth, dict stamps):
+        """`stamps` are those in the enclosing list so far, by revision. None: there is no list."""
         cdef Fields f = fields_of(s.p, s.n)
         cdef PyObject *seen[FIELDS_MAX]         # the values so far, which `result` owns
         cdef int i, at = 0
         if depth > DEPTH_MAX:
             raise DecodeError("the response is nested too deeply")
+        if self.has_list:
+            stamps = {}
         result = PyType_GenericAlloc(<PyTypeObject *> self.cls, 0)
         for i in range(self.count):
             seen[i] = NULL
@@ -100,7 +121,8 @@ cdef class Shape:
                 at = at + 1 if at + 1 < self.count else 0
             else:
                 continue
-            value = self.content(at, f.data, depth) if f.tag & 7 else self.number(at, f.value)
+            value = (self.content(at, f.data, depth, stamps) if f.tag & 7
+                     else self.number(at, f.value))
             if self.fields[at].many:
                 if seen[at] != NULL:
                     (<list> seen[at]).append(value)
@@ -113,6 +135,8 @@ cdef class Shape:
         for i in range(self.count):
             if seen[i] == NULL:
                 self.fields[i].set(self.fields[i].descriptor, result, self.zero(i, depth))
+        if self.stamp_at >= 0 and stamps is not None and (stamps or seen[self.stamp_at] != NULL):
+            share_stamp(result, stamps)
         return result
 
     cdef object number(self, int at, uint64_t value):
@@ -126,19 +150,19 @@ cdef class Shape:
             return names[value] if value < <uint64_t> len(names) else str(value)
         return value
 
-    cdef object content(self, int at, kv_slice s, int depth):
+    cdef object content(self, int at, kv_slice s, int depth, dict stamps):
         cdef int kind = self.fields[at].kind
         if kind == BYTES:
             return bytes_of(s)
         if kind == TEXT:
             return PyUnicode_DecodeUTF8(<const char *> s.p, s.n, "replace")
         if kind == MESSAGE:
-            return (<Shape> self.details[at]).read(s, depth + 1)
+            return (<Shape> self.details[at]).read(s, depth + 1, stamps)
         shapes = <tuple> self.details[at]
         cdef Fields f = fields_of(s.p, s.n)
         if not next_field(&f) or not 1 <= delimited_number(&f) <= <uint32_t> len(shapes):
             raise DecodeError(f"{self.descriptors[at].__name__}: unknown content")
-        return (<Shape> shapes[delimited_number(&f) - 1]).read(f.data, depth + 1)
+        return (<Shape> shapes[delimited_number(&f) - 1]).read(f.data, depth + 1, None)
 
     cdef object zero(self, int at, int depth):
         cdef Field *field = &self.fields[at]
@@ -149,5 +173,5 @@ cdef class Shape:
         if field.kind == CHOICE:
             return self.details[at][0]
         if field.kind == MESSAGE:
-            return (<Shape> self.details[at]).read(kv_slice(NULL, 0), depth + 1)
+            return (<Shape> self.details[at]).read(kv_slice(NULL, 0), depth + 1, None)
         return ZEROS[field.kind]

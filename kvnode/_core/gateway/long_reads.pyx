@@ -41,6 +41,7 @@ from kvnode._core.mvcc.read_only_txn cimport (
     read_txn_bytes, read_txn_free, read_txn_init, read_txn_step,
 )
 from kvnode._core.mvcc.records cimport REC_CORRUPT, REC_NOMEM, REC_NONE, REC_OK
+from kvnode._core.mvcc.revision_set cimport revisions_bytes
 from kvnode._core.shared.codes cimport *
 from kvnode._core.shared.meters cimport meter_now_ns
 from kvnode._core.shared.request_meters cimport meter_long_range, meter_response
@@ -57,7 +58,7 @@ cdef enum:
     SORT_BYTES_MAX = 268435456   # the memory for the items of all sorted reads together
     TURN_SLICES = 2
     FIRST_KEYS = 10
-    LARGE_TXN_BYTES = 65536      # a smaller decoded Txn is never refused for its memory
+    LARGE_HELD_BYTES = 65536     # a read that holds less is never refused for its memory
 
 
 cdef int read_slice(RangeReader reader, RangeState *state, kv_buf *out) noexcept nogil:
@@ -82,6 +83,10 @@ cdef void long_free(LongRead *r) noexcept nogil:
     kv_buf_free(&r.saved.at)
     kv_buf_free(&r.out)
     del r
+
+
+cdef bint holds_too_much(MemoryAccounts accounts, const LongRead *r) noexcept:
+    return r.held > LARGE_HELD_BYTES and accounts.over_limit(accounts.of(&r.ref))
 
 
 cdef int size_slice(RangeReader reader, LongRead *r) noexcept:
@@ -279,7 +284,8 @@ cdef class LongReads:
         cdef MemoryAccounts accounts = self.writers.accounts
         accounts.count_out(accounts.of(&r.ref), <int64_t> r.out.n - r.charged)
         r.charged = <int64_t> r.out.n
-        cdef int64_t held = r.body.size() + read_txn_bytes(&r.txn)
+        cdef int64_t held = (r.body.size() + read_txn_bytes(&r.txn)
+                             + revisions_bytes(&r.state.stamped))
         accounts.count_in(accounts.of(&r.ref), held - r.held)
         r.held = held
 
@@ -297,6 +303,9 @@ cdef class LongReads:
                 r.state.work = 0
                 rc = size_slice(reader, r)
                 self.writers.accounts.count_work(self.writers.accounts.of(&r.ref), r.state.work)
+                self.charge(r)          # this also covers the second pass, which needs the same set
+                if holds_too_much(self.writers.accounts, r):
+                    rc = REC_NOMEM
                 if rc == RANGE_MORE:
                     return False
                 if rc != REC_OK:
@@ -329,7 +338,7 @@ cdef class LongReads:
         if not r.txn.measured:
             rc = self.txn_slice(reader, r)
             self.charge(r)
-            if r.held > LARGE_TXN_BYTES and accounts.over_limit(accounts.of(&r.ref)):
+            if holds_too_much(accounts, r):
                 rc = REC_NOMEM
             if rc != REC_OK or r.txn.code:
                 return self.end_slice(r, rc)

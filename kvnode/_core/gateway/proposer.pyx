@@ -432,7 +432,9 @@ cdef class Proposer:
         g.incarnation = self.incarnation
         g.slot = s.number
         g.user = refs[0].user
-        if self.counters is not None:
+        if shortage_of(self.counters):
+            g.stored_max = 1             # no room, so deletes store no message; 0 is no limit
+        elif self.counters is not None:
             g.stored_max = self.counters.load(COUNTER_STORED_MAX)
         return env_open_group(&self.batch, &g)
 

@@ -9,6 +9,7 @@ Invariants:
 1. All checks precede the first write. The keys differ, so no write affects another's check.
 2. Ranges of guards don't overlap, so together they are one scan, which the budget does not count.
 3. Patterns are charged for the bytes that they examine, and matching stops at the bound.
+4. Deletes alone are never refused for lack of space. They lose their message instead.
 """
 
 from libc.stdint cimport INT64_MAX, int64_t, uint8_t, uint64_t
@@ -163,6 +164,19 @@ cdef int check_changes(Writer *w, Budget *budget, const Publication *p) except -
     return code or charge_space(budget, stored)
 
 
+cdef bint keeps_message(Writer *w, Budget *budget, const Publication *p) except -1 nogil:
+    """Charges the message of deletes if it fits. With puts, check_changes has charged it."""
+    cdef Items deletes = p.deletes
+    cdef kv_slice key
+    cdef Meta meta
+    if p.puts.count:
+        return True
+    while next_delete(&deletes, &key):
+        if exists(index_get(w.ops, w.txn, key, &meta)) and meta_live(&meta):
+            return charge_space(budget, p.message.n) == CODE_OK
+    return False
+
+
 cdef int publish(Writer *w, Budget *budget, const Publication *p) except -1 nogil:
     cdef Items puts = p.puts, deletes = p.deletes
     cdef DeleteReq delete = DeleteReq(kv_slice(NULL, 0), kv_slice(NULL, 0), False)
@@ -173,11 +187,12 @@ cdef int publish(Writer *w, Budget *budget, const Publication *p) except -1 nogi
     cdef int code = check_guards(w, budget, p) or check_changes(w, budget, p)
     if code != CODE_OK:
         return code
-    w.signature.message = p.message
+    if p.message.n and keeps_message(w, budget, p):
+        w.signature.message = p.message
     while next_put(&puts, &put):
         write_put(w, &put, NULL, NULL)
     while next_delete(&deletes, &delete.key):
         write_delete(w, &delete, NULL, NULL)
-    if w.sub and p.message.n:
+    if w.signature.message.n:
         must(hold_message(w.ops, w.txn, w.revision + 1, p.message, w.sub))
     return CODE_OK

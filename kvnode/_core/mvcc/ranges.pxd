@@ -8,6 +8,7 @@ from libc.stdint cimport int64_t, uint8_t, uint32_t, uint64_t
 from kvnode._core.bytes.buf cimport kv_buf
 from kvnode._core.codec.kv_messages cimport RangeReq, RespHeader
 from kvnode._core.mvcc.counts cimport Span
+from kvnode._core.mvcc.revision_set cimport Revisions
 from kvnode._core.storage.store cimport Store, kv_store
 
 cdef enum:
@@ -40,6 +41,7 @@ ctypedef struct RangeState:
     uint64_t unseen           # entries passed since the last skip that had no key at `revision`
     kv_buf scratch            # chunked values
     kv_buf scratch2
+    Revisions stamped         # those whose stamps are in the current message
     RangeItem *items
     size_t items_n
     size_t items_cap
@@ -77,8 +79,8 @@ cdef int range_step(RangeState *st, const kv_store *ops, void *txn, int64_t floo
                     uint64_t work_max, size_t bytes_max, kv_buf *out) noexcept nogil
 cdef void range_free(RangeState *st) noexcept nogil
 # Save and restore the position. The caller frees saved.at. Sorted items are kept, so one from
-# before the sort leads to the first item.
-cdef int range_save(const RangeState *st, RangePosition *saved) noexcept nogil
+# before the sort leads to the first item. Both start a message, which has no stamps yet.
+cdef int range_save(RangeState *st, RangePosition *saved) noexcept nogil
 cdef int range_back(RangeState *st, const RangePosition *saved) noexcept nogil
 # Returns whether the slice ended while counting, collecting or sorting, before any key was emitted.
 cdef bint range_counts(const RangeState *st) noexcept nogil

@@ -21,6 +21,7 @@ Invariants:
 3. A sorted Range needs one RangeItem per key besides the response. Others need no memory per key.
 4. Once a Range has its keys, it visits only two more blocks of the index. It takes the count of
    those between them from counts.pyx, unless visiting is cheaper. It skips deleted keys likewise.
+5. In each message, only the first key of a revision has its stamp. That needs a set of revisions.
 
 Callers handle permissions and read indexes, and turn a request's time into its revision. Budgets
 count work, so no clock is needed.
@@ -52,6 +53,7 @@ from kvnode._core.mvcc.records cimport (
     REC_CORRUPT, REC_FAILED, REC_NOMEM, REC_NONE, REC_OK, SCRATCH_KEEP, Record, exists, key_of_kv,
     must, read_head, read_record, required,
 )
+from kvnode._core.mvcc.revision_set cimport revisions_add, revisions_clear
 from kvnode._core.mvcc.stamps cimport append_stamp
 from kvnode._core.shared.codes cimport (
     CODE_COMPACTED, CODE_CORRUPT, CODE_FUTURE_REV, CODE_OK, CODE_UNAVAILABLE, CODE_UNKNOWN_KIND,
@@ -211,11 +213,11 @@ cdef int add_stamp(const kv_store *ops, void *txn, const Seen *s, size_t at,
 
 
 cdef inline int emit(const kv_store *ops, void *txn, const RangeReq *req, kv_slice key, Seen *s,
-                     kv_buf *scratch, kv_buf *out) noexcept nogil:
+                     bint with_stamp, kv_buf *scratch, kv_buf *out) noexcept nogil:
     """Appends one `kvs` field. `key` is empty for a sorted item, whose key is in the record."""
     cdef size_t at = out.n
     cdef int rc = emit_plain(ops, txn, keys_mode_of(req), key, s, scratch, out)
-    return add_stamp(ops, txn, s, at, out) if req.stamps and rc == REC_OK else rc
+    return add_stamp(ops, txn, s, at, out) if with_stamp and rc == REC_OK else rc
 
 
 cdef int emit_or_measure(RangeState *st, const kv_store *ops, void *txn, kv_slice key, Seen *s,
@@ -223,17 +225,20 @@ cdef int emit_or_measure(RangeState *st, const kv_store *ops, void *txn, kv_slic
     """Emits a key or, while sizing, adds the size of its field to st.size."""
     cdef Record rec
     cdef int rc
+    cdef bint with_stamp = False
+    if st.req.stamps and revisions_add(&st.stamped, s.main, &with_stamp) != REC_OK:
+        return REC_NOMEM
     st.emitted += 1
     if not st.sizing:
-        return emit(ops, txn, st.req, key, s, &st.scratch, out)
+        return emit(ops, txn, st.req, key, s, with_stamp, &st.scratch, out)
     kv_buf_clear(&st.scratch2)
     if st.keys_mode != KEYS_NO:
-        rc = emit(ops, txn, st.req, key, s, &st.scratch, &st.scratch2)
+        rc = emit(ops, txn, st.req, key, s, with_stamp, &st.scratch, &st.scratch2)
         st.size += st.scratch2.n
         return REC_NOMEM if st.scratch2.err else rc
-    if s.kv_bytes == 0 or st.req.stamps:
+    if s.kv_bytes == 0 or with_stamp:
         rc = read_head(ops, txn, s.main, s.sub, &rec)
-        if rc == REC_OK and st.req.stamps:
+        if rc == REC_OK and with_stamp:
             rc = append_stamp(ops, txn, &rec, &st.scratch2)
         if rc != REC_OK:
             return required(rc)
@@ -271,6 +276,7 @@ cdef void range_free(RangeState *st) noexcept nogil:
     kv_buf_free(&st.at)
     kv_buf_free(&st.scratch)
     kv_buf_free(&st.scratch2)
+    revisions_clear(&st.stamped)
     c_free(st.items)
     st.items = NULL
     st.items_n = st.items_cap = 0
@@ -568,7 +574,8 @@ cdef int range_step(RangeState *st, const kv_store *ops, void *txn, int64_t floo
     return REC_NOMEM if out.err else REC_OK
 
 
-cdef int range_save(const RangeState *st, RangePosition *saved) noexcept nogil:
+cdef int range_save(RangeState *st, RangePosition *saved) noexcept nogil:
+    revisions_clear(&st.stamped)
     kv_buf_clear(&saved.at)
     kv_put_bytes(&saved.at, st.at.p, st.at.n)
     saved.items_at = st.items_at
@@ -579,6 +586,7 @@ cdef int range_save(const RangeState *st, RangePosition *saved) noexcept nogil:
 
 
 cdef int range_back(RangeState *st, const RangePosition *saved) noexcept nogil:
+    revisions_clear(&st.stamped)
     st.emitted = saved.emitted
     st.stopped = False
     if st.items != NULL:
@@ -610,7 +618,7 @@ cdef int range_one(const kv_store *ops, void *txn, const RangeReq *req, int64_t 
     cdef int rc = (index_get(ops, txn, req.key, &meta)
                    or see(ops, txn, req.key, &meta, at, floor, True, &seen, &steps))
     if rc == REC_OK and not req.count_only and passes(req, &seen):
-        rc = emit(ops, txn, req, req.key, &seen, scratch, out)
+        rc = emit(ops, txn, req, req.key, &seen, req.stamps, scratch, out)
     if rc != REC_OK and rc != REC_NONE:
         return rc
     range_finish(out, req, False, 1 if rc == REC_OK else 0)

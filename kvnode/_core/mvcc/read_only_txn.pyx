@@ -23,6 +23,7 @@ from kvnode._core.mvcc.budget cimport COST_LOOKUP
 from kvnode._core.mvcc.compares cimport CompareView, check_range_op, compare_step
 from kvnode._core.mvcc.ranges cimport RANGE_MORE, range_free, range_init, range_step, read_numbers
 from kvnode._core.mvcc.records cimport REC_NOMEM, REC_NONE, REC_OK
+from kvnode._core.mvcc.revision_set cimport revisions_bytes
 
 cdef extern from *:
     """
@@ -64,7 +65,7 @@ cdef int read_txn_init(ReadOnlyTxn *t, RangeReader reader, kv_slice body,
 
 
 cdef size_t read_txn_bytes(const ReadOnlyTxn *t) noexcept nogil:
-    return kv_arena_bytes(&t.arena)
+    return kv_arena_bytes(&t.arena) + revisions_bytes(&t.range.stamped)
 
 
 cdef void read_txn_free(ReadOnlyTxn *t) noexcept nogil:

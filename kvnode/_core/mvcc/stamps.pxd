@@ -28,6 +28,8 @@ cdef int number_author(Authors *a, const kv_store *ops, void *txn, int32_t kind,
 # The same for a user's number (auth/records). Returns REC_NONE if there is no such user.
 cdef int number_user(Authors *a, const kv_store *ops, void *txn, uint32_t user,
                      uint32_t *number) noexcept nogil
+# Renames an address or a certificate (base/authors) to "other", unless its name is stored already.
+cdef int replace_new_author(const kv_store *ops, void *txn, kv_slice *author) noexcept nogil
 
 # Notes that `records` more records of the revision have this message.
 cdef int hold_message(const kv_store *ops, void *txn, uint64_t revision, kv_slice message,

@@ -28,7 +28,8 @@ from kvnode._core.bytes.buf cimport (
 )
 from kvnode._core.bytes.crc cimport kv_crc32c, kv_crc_init
 from kvnode._core.codec.stamp_messages cimport (
-    AUTHOR_EXPIRY, AUTHOR_UNKNOWN, AUTHOR_USER, is_author, put_stamp_field,
+    AUTHOR_ADDRESS, AUTHOR_CERTIFICATE, AUTHOR_EXPIRY, AUTHOR_UNKNOWN, AUTHOR_USER, is_author,
+    put_stamp_field,
 )
 from kvnode._core.mvcc.records cimport (
     REC_CORRUPT, REC_KEY_BYTES, REC_NONE, REC_OK, record_key, required,
@@ -50,6 +51,8 @@ cdef enum:
 
 assert MESSAGE_BYTES_MAX <= VALUE_BYTES_MAX
 cdef uint32_t authors_max = AUTHORS_MAX
+cdef kv_slice OTHER_CERTIFICATE = kv_slice(<const uint8_t *>b"\2other", 6)
+cdef kv_slice OTHER_ADDRESS = kv_slice(<const uint8_t *>b"\3other", 6)
 
 
 # --- entries --------------------------------------------------------------------------------------
@@ -187,6 +190,21 @@ cdef int number_user(Authors *a, const kv_store *ops, void *txn, uint32_t user,
     rc = rc or store_author(ops, txn, AUTHOR_USER, kv_slice(record.p + 4, record.n - 4), number)
     if rc == REC_OK:
         remember(slot, BY_USER_NUMBER, key, number[0])
+    return rc
+
+
+cdef int replace_new_author(const kv_store *ops, void *txn, kv_slice *author) noexcept nogil:
+    cdef uint8_t space[ST_KEY_MAX]
+    cdef uint32_t number
+    if author.n == 0:
+        return REC_OK
+    cdef int32_t kind = author.p[0]
+    cdef kv_slice name = kv_slice(author.p + 1, author.n - 1)
+    if kind not in (AUTHOR_ADDRESS, AUTHOR_CERTIFICATE) or not is_author(kind, name):
+        return REC_OK
+    cdef int rc = get_number(ops, txn, name_key(space, c"n", kind, name), &number)
+    if number == 0:
+        author[0] = OTHER_ADDRESS if kind == AUTHOR_ADDRESS else OTHER_CERTIFICATE
     return rc
 
 

@@ -62,6 +62,7 @@ from kvnode._core.lease.leases cimport lease_checkpoint, lease_grant, lease_revo
 from kvnode._core.mvcc.budget cimport admit_put, charge_space, exhausted, reset_work
 from kvnode._core.mvcc.publish cimport publish
 from kvnode._core.mvcc.records cimport SCRATCH_KEEP, check_memory, must
+from kvnode._core.mvcc.stamps cimport replace_new_author
 from kvnode._core.mvcc.txn_executor cimport txn_has_put, txn_run
 from kvnode._core.mvcc.writer cimport (
     EVENT_ALARM_CLEAR, EVENT_ALARM_SET, EVENT_AUTH, EVENT_COMPACT, Signature, fold_event,
@@ -200,6 +201,8 @@ cdef int do_publish(Exec *x, kv_slice body) except -1 nogil:
     cdef Publication p
     cdef int code = decode_publication(body, &p) or check_publication(&p, &x.arena)
     check_memory(x.arena.err)
+    if x.no_space:
+        p.message.n = 0
     code = code or alarm_code(x, p.puts.count != 0) or publish(&x.w, &x.budget, &p)
     if code == CODE_OK:
         put_batch_outcome(x, x.w.revision, p.puts.count + p.deletes.count, 0)
@@ -443,6 +446,8 @@ cdef int exec_request(Exec *x, const Request *q, uint32_t user, bint internal, k
     reset_work(&x.budget)
     x.w.signature = Signature(
         x.clock_ms, user if grants_on(&x.grants) else 0, q.author, kv_slice(NULL, 0))
+    if x.no_space:
+        must(replace_new_author(x.w.ops, x.w.txn, &x.w.signature.author))
     if grants_on(&x.grants) and not internal:
         code = grants_request(&x.grants, x.w.ops, x.w.txn, user, q.kind, q.body)
     code = code or dispatch(x, q.kind, q.body, user, out)

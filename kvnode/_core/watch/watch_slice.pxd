@@ -2,6 +2,7 @@
 """The events of one slice and the responses built from them. See watch_slice.pyx."""
 
 from libc.stdint cimport int64_t, uint8_t, uint32_t, uint64_t
+from libcpp.map cimport map
 from libcpp.vector cimport vector
 
 from kvnode._core.bytes.buf cimport kv_buf, kv_slice
@@ -20,10 +21,21 @@ cdef struct Span:
     size_t at
     size_t n
 
+cdef struct EncodedStamp:
+    Span field               # KeyValue.stamp
+    uint64_t message         # the number of the last message that carried it
+
+# The kv or the prev_kv of an event.
+cdef struct Version:
+    Span event               # the encoded event that ends with it
+    size_t kv_bytes          # 0 if the event has no prev_kv
+    EncodedStamp *stamp      # NULL unless a watcher wants it
+
 cdef struct Event:
     int64_t main
     bint deleted
-    Span encoded[2][2]       # by whether it has stamps, and whether it has prev_kv if there is one
+    Version kv
+    Version prev
 
 cdef struct Hit:
     uint32_t event
@@ -42,8 +54,11 @@ cdef class Slice:
     cdef vector[Hit] hits
     cdef vector[Node *] touched          # nodes with hits, in the order of their first hit
     cdef vector[Response] responses      # the latest for each combination of flags
-    cdef vector[Span] selected           # the events of the response being built
+    cdef vector[Span] selected           # the events of the message being built
+    cdef uint64_t message                # its number
+    cdef map[uint64_t, EncodedStamp] stamps      # by revision
     cdef kv_buf bytes
+    cdef size_t read_bytes               # the bytes after these belong to the message being built
     cdef kv_buf scratch
     cdef kv_buf scratch_prev
     cdef kv_buf stamped
@@ -52,10 +67,14 @@ cdef class Slice:
     cdef int touch(self, Node *node) except -1 nogil
     cdef int add(self, const kv_store *ops, void *txn, Record *rec, bint prevs, bint stamps,
                  int64_t compacted) except? -1 nogil
-    cdef int encode_stamped(self, const kv_store *ops, void *txn, const Record *rec,
-                            const Record *before, Event *event) noexcept nogil
+    cdef int add_stamp(self, const kv_store *ops, void *txn, const Record *rec,
+                       Version *version) except? -1 nogil
     cdef uint32_t first_hit(self, const Node *node, int64_t since, uint64_t *spent) noexcept
     cdef Response *response(self, uint32_t hit, uint8_t flags, size_t head_n,
                             uint64_t *spent) except NULL
-    cdef Shared *join(self, size_t first, size_t stop, size_t n) except NULL
+    cdef size_t select(self, uint32_t *hit, uint8_t flags, size_t head_n) except? 0
+    cdef Span encoding(self, const Event *e, uint8_t flags) noexcept
+    cdef bint lacks_stamp(self, const Version *version) noexcept
+    cdef void copy_version(self, const Version *version) noexcept
+    cdef Shared *join(self, size_t n) except NULL
     cdef void clear(self, Index index) noexcept

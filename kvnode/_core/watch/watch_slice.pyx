@@ -12,6 +12,7 @@ Invariants:
    the compact revision.
 3. Fragments are cut where etcd cuts them. A part has at least one event, and as many as keep the
    whole message, including its fragment field, below fragment_bytes.
+4. A slice holds each stamp once. So does each message, in the first key of that revision.
 """
 
 from libc.string cimport memcpy
@@ -20,7 +21,7 @@ from kvnode._core.bytes.buf cimport kv_buf_clear, kv_buf_free, kv_buf_trim, kv_p
 from kvnode._core.codec.watch_messages cimport put_watch_event
 from kvnode._core.http2.calls cimport shared_drop, shared_new
 from kvnode._core.mvcc.records cimport (
-    REC_NOMEM, REC_NONE, REC_OK, REC_TOMBSTONE, finish_record, read_head,
+    REC_NONE, REC_OK, REC_TOMBSTONE, finish_record, read_head,
 )
 from kvnode._core.mvcc.stamps cimport append_stamp
 from kvnode._core.watch.watch_group cimport (
@@ -39,16 +40,11 @@ cdef void clear_response(Response *r) noexcept:
     r.cached = False
 
 
-cdef void encode_event(kv_buf *out, bint deleted, kv_slice kv, kv_slice prev,
-                       Span *spans) noexcept nogil:
-    """Encodes spans[0] without prev_kv, and spans[1] with it unless `prev` is empty."""
+cdef Span encode_event(kv_buf *out, bint deleted, kv_slice kv, kv_slice prev) noexcept nogil:
+    """Appends an event. It has no prev_kv if `prev` is empty."""
     cdef size_t at = out.n
-    put_watch_event(out, deleted, kv, kv_slice(NULL, 0))
-    spans[0] = spans[1] = Span(at, out.n - at)
-    if prev.n:
-        at = out.n
-        put_watch_event(out, deleted, kv, prev)
-        spans[1] = Span(at, out.n - at)
+    put_watch_event(out, deleted, kv, prev if prev.n else kv_slice(NULL, 0))
+    return Span(at, out.n - at)
 
 
 cdef int read_before(const kv_store *ops, void *txn, const Record *rec, Record *before,
@@ -91,6 +87,7 @@ cdef class Slice:
         self.touched.clear()
         self.events.clear()
         self.hits.clear()
+        self.stamps.clear()
         self.selected.clear()
         if self.events.capacity() > ITEMS_KEPT or self.hits.capacity() > ITEMS_KEPT * 4:
             self.touched.shrink_to_fit()
@@ -117,30 +114,30 @@ cdef class Slice:
             return rc
         event.main = rec.main
         event.deleted = (rec.flags & REC_TOMBSTONE) != 0
-        encode_event(&self.bytes, event.deleted, rec.kv,
-                     before.kv if has_prev else kv_slice(NULL, 0), event.encoded[0])
-        event.encoded[1] = event.encoded[0]
+        cdef Span encoded = encode_event(&self.bytes, event.deleted, rec.kv, kv_slice(NULL, 0))
+        event.kv = Version(encoded, rec.kv.n, NULL)
+        event.prev = Version(encoded, 0, NULL)
+        if has_prev:
+            encoded = encode_event(&self.bytes, event.deleted, rec.kv, before.kv)
+            event.prev = Version(encoded, before.kv.n, NULL)
         if stamps:
-            rc = self.encode_stamped(ops, txn, rec, &before if has_prev else NULL, &event)
+            rc = self.add_stamp(ops, txn, rec, &event.kv)
+            if rc == REC_OK and has_prev:
+                rc = self.add_stamp(ops, txn, &before, &event.prev)
         self.events.push_back(event)
+        self.read_bytes = self.bytes.n
         return rc
 
-    cdef int encode_stamped(self, const kv_store *ops, void *txn, const Record *rec,
-                            const Record *before, Event *event) noexcept nogil:
-        """Encodes the event with stamps. `before` may be NULL."""
-        cdef kv_buf *both = &self.stamped
-        kv_buf_clear(both)
-        kv_put_bytes(both, rec.kv.p, rec.kv.n)
-        cdef int rc = append_stamp(ops, txn, rec, both)
-        cdef size_t n = both.n
-        if rc == REC_OK and before != NULL:
-            kv_put_bytes(both, before.kv.p, before.kv.n)
-            rc = append_stamp(ops, txn, before, both)
-        if rc != REC_OK or both.err:
-            return rc or REC_NOMEM
-        encode_event(&self.bytes, event.deleted, kv_slice(both.p, n),
-                     kv_slice(both.p + n, both.n - n), event.encoded[1])
-        return REC_OK
+    cdef int add_stamp(self, const kv_store *ops, void *txn, const Record *rec,
+                       Version *version) except? -1 nogil:
+        """Points `version` to the record's stamp, and encodes that if it is new. Returns REC_*."""
+        version.stamp = &self.stamps[rec.main]
+        if version.stamp.field.n:
+            return REC_OK
+        cdef size_t at = self.bytes.n
+        cdef int rc = append_stamp(ops, txn, rec, &self.bytes)
+        version.stamp.field = Span(at, self.bytes.n - at)
+        return rc
 
     cdef int touch(self, Node *node) except -1 nogil:
         """Records that the next event to be added matches this node."""
@@ -177,39 +174,78 @@ cdef class Slice:
         call.
         """
         cdef Response *r = &self.responses[flags % W_VARIANTS]
-        cdef size_t i, first = 0, total = 0, size = 0
-        cdef Event *e
         if r.cached and r.start == hit and (r.head_n == head_n or not flags & W_FRAGMENT):
             return r
         clear_response(r)
         r.start = hit
         r.head_n = head_n
-        self.selected.clear()
-        while hit != NO_HIT:
-            e = &self.events[self.hits[hit].event]
-            if not flags & (W_NODELETE if e.deleted else W_NOPUT):
-                self.selected.push_back(e.encoded[flags & W_STAMPS != 0][flags & W_PREV != 0])
-                total += self.selected.back().n
-            hit = self.hits[hit].next
-        r.events = self.selected.size()
-        cdef bint split = flags & W_FRAGMENT and head_n + total >= self.fragment_bytes
-        for i in range(r.events):
-            size += self.selected[i].n
-            if i + 1 == r.events or (
-                    split and head_n + 2 + size + self.selected[i + 1].n >= self.fragment_bytes):
-                r.parts.push_back(self.join(first, i + 1, size))
-                first = i + 1
-                size = 0
-        spent[0] += total // WORK_BYTES
+        r.events = 0
+        cdef size_t size = self.select(&hit, flags, head_n)
+        if hit != NO_HIT:                 # it needs fragments, which have one more field
+            hit = r.start
+            head_n += 2
+            size = self.select(&hit, flags, head_n)
+        while size:
+            r.parts.push_back(self.join(size))
+            r.events += self.selected.size()
+            spent[0] += size // WORK_BYTES
+            size = self.select(&hit, flags, head_n)
         r.cached = True
         return r
 
-    cdef Shared *join(self, size_t first, size_t stop, size_t n) except NULL:
-        """Concatenates selected[first:stop], which is n bytes long."""
+    cdef size_t select(self, uint32_t *hit, uint8_t flags, size_t head_n) except? 0:
+        """Selects the events of one message, and moves *hit past them. Returns their bytes."""
+        cdef size_t size = 0
+        cdef Event *e
+        cdef Span span
+        self.message += 1
+        self.selected.clear()
+        self.bytes.n = self.read_bytes
+        while hit[0] != NO_HIT:
+            e = &self.events[self.hits[hit[0]].event]
+            if not flags & (W_NODELETE if e.deleted else W_NOPUT):
+                span = self.encoding(e, flags)
+                if self.bytes.err or self.stamped.err:
+                    raise MemoryError
+                if flags & W_FRAGMENT and size and head_n + size + span.n >= self.fragment_bytes:
+                    break
+                self.selected.push_back(span)
+                size += span.n
+            hit[0] = self.hits[hit[0]].next
+        return size
+
+    cdef Span encoding(self, const Event *e, uint8_t flags) noexcept:
+        """Returns an event for the current message. If it adds a stamp, it is encoded again."""
+        cdef const Version *last = &e.prev if flags & W_PREV else &e.kv
+        if not (flags & W_STAMPS and (self.lacks_stamp(&e.kv) or self.lacks_stamp(last))):
+            return last.event
+        cdef kv_buf *both = &self.stamped
+        kv_buf_clear(both)
+        self.copy_version(&e.kv)
+        cdef size_t n = both.n
+        if flags & W_PREV:
+            self.copy_version(&e.prev)
+        return encode_event(&self.bytes, e.deleted, kv_slice(both.p, n),
+                            kv_slice(both.p + n, both.n - n))
+
+    cdef bint lacks_stamp(self, const Version *version) noexcept:
+        """Returns whether the current message still lacks the version's stamp."""
+        return version.stamp != NULL and version.stamp.message != self.message
+
+    cdef void copy_version(self, const Version *version) noexcept:
+        """Appends a KeyValue to `stamped`, with its stamp if the current message lacks that."""
+        cdef const uint8_t *end = self.bytes.p + version.event.at + version.event.n
+        cdef EncodedStamp *stamp = version.stamp
+        kv_put_bytes(&self.stamped, end - version.kv_bytes, version.kv_bytes)
+        if self.lacks_stamp(version):
+            kv_put_bytes(&self.stamped, self.bytes.p + stamp.field.at, stamp.field.n)
+            stamp.message = self.message
+
+    cdef Shared *join(self, size_t n) except NULL:
+        """Concatenates the selected events, which are n bytes long."""
         cdef Shared *part = shared_new(n)
         cdef uint8_t *d = part.data
-        cdef size_t i
-        for i in range(first, stop):
-            memcpy(d, self.bytes.p + self.selected[i].at, self.selected[i].n)
-            d += self.selected[i].n
+        for span in self.selected:
+            memcpy(d, self.bytes.p + span.at, span.n)
+            d += span.n
         return part

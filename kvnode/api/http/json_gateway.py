@@ -35,6 +35,7 @@ from contextlib import closing, contextmanager, suppress
 from google.protobuf.message import Message
 
 from kvnode._core.admission.memory_accounts import Holder
+from kvnode._core.mvcc.revision_set import RevisionSet
 from kvnode._core.shared.connection_errors import log
 from kvnode.api.errors import Refused
 from kvnode.api.http import asgi, json_mapping
@@ -339,6 +340,7 @@ class JsonCall:
     async def serve_large_range(self, request: bytes) -> None:
         """Merge the messages of a RangeStream into one RangeResponse. Only the last message has a
         header and the other fields, and only the last may have no keys."""
+        wants_stamps, stamped = rpcpb.RangeRequest.FromString(request).stamps, RevisionSet()
 
         async def on_response(raw: bytes) -> None:
             part = rpcpb.RangeStreamResponse.FromString(raw).range_response
@@ -347,6 +349,8 @@ class JsonCall:
                 await self.respond(part)
                 self.started = True
                 return
+            if wants_stamps:
+                self.drop_repeated_stamps(part, stamped)
             for chunk in json_mapping.encode_items(part.kvs):
                 await self.write(("," if self.started else '{"kvs":[') + chunk)
                 await asyncio.sleep(0)
@@ -362,6 +366,16 @@ class JsonCall:
                 raise
             # It is too late for a status, so the client sees a truncated response.
             log.warning("a range over HTTP was interrupted: %s", refused.text)
+        finally:
+            self.holder.add(-stamped.memory_bytes)
+
+    def drop_repeated_stamps(self, part: rpcpb.RangeResponse, stamped: RevisionSet) -> None:
+        """Remove the stamps that an earlier part had. The growth of `stamped` is charged."""
+        charged = stamped.memory_bytes
+        for kv in part.kvs:
+            if kv.HasField("stamp") and not stamped.add(kv.mod_revision):
+                kv.ClearField("stamp")
+        self.holder.add(stamped.memory_bytes - charged)
 
     async def serve_stream(self) -> None:
         """Send one line per response. As in etcd, the headers are sent with the first line."""

@@ -29,7 +29,8 @@ def response(*revisions: int, value: bytes = b"v", stamped: bool = True) -> byte
     """Returns a WatchResponse with an event for each item. Revision N was written in second N."""
     return rpc_pb2.WatchResponse(events=[kv_pb2.Event(kv=kv_pb2.KeyValue(
         key=b"k", value=value, mod_revision=one, lease=one,
-        stamp=kv_pb2.Stamp(time_ms=one * 1000) if stamped else None)) for one in revisions],
+        stamp=kv_pb2.Stamp(time_ms=one * 1000) if stamped and one not in revisions[:at] else None))
+        for at, one in enumerate(revisions)],
     ).SerializeToString()
 
 
@@ -83,6 +84,16 @@ def test_only_whole_revisions_are_taken() -> None:
         events.add(response(9), False, 0)
     with pytest.raises(DecodeError):
         events.add(response(8)[:-1], False, 0)
+
+
+@pytest.mark.parametrize("stamped", [True, False])
+def test_fragments_change_neither_a_file_nor_a_fingerprint(stamped: bool) -> None:
+    whole, split = ChangeBuffer(5, True), ChangeBuffer(5, True)
+    whole.add(response(5, 5, 5, 5, stamped=stamped), False, 5000)
+    for fragment in True, False:
+        split.add(response(5, 5, stamped=stamped), fragment, 5000)
+    assert (split.closing, split.stamped) == (whole.closing, stamped)
+    assert split.take()[0] == whole.take()[0] == response(5, 5, 5, 5)
 
 
 def test_times_of_arrival_never_go_back() -> None:

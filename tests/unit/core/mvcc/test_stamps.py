@@ -16,6 +16,7 @@ from kvnode._core.etcd_files.bolt_writer import build
 from kvnode._core.etcd_files.exporter import Exporter
 from kvnode._core.mvcc.eras import RevisionFinder
 from kvnode._core.mvcc.ranges import RangeReader
+from kvnode._core.mvcc.revision_set import RevisionSet
 from kvnode._core.state.fsck import Checker
 from kvnode._core.state.machine import Machine
 from kvnode._core.storage.lmdb_store import LmdbStore
@@ -31,7 +32,7 @@ from kvnode.proto.kv_pb2 import KeyValue, Stamp
 from tests.ext import codec_probe
 from tests.ext.memory_store import MemStore
 from tests.fuzz.fuzz_bolt_reader import opened
-from tests.oracle.requests import Compact, Delete, Group, Publish, Put, Range, Request
+from tests.oracle.requests import Alarm, Compact, Delete, Group, Publish, Put, Range, Request
 from tests.support.etcd_databases import META, record
 from tests.support.state_machine import LogMaker, Pair, encode_entry
 
@@ -45,7 +46,9 @@ def stamps(store: Store) -> dict[bytes, Stamp]:
         reader.refresh()
         code, body = reader.serve(Kind.RANGE, Range(b"\0", b"\0", stamps=True).encode())
     assert code == Code.OK
-    return {kv.key: kv.stamp for kv in pb.RangeResponse.FromString(body).kvs}
+    by_revision: dict[int, Stamp] = {}
+    return {kv.key: by_revision.setdefault(kv.mod_revision, kv.stamp)
+            for kv in pb.RangeResponse.FromString(body).kvs}
 
 
 def revision_at(store: Store, time_ms: int, finder: RevisionFinder | None = None) -> Any:
@@ -209,6 +212,36 @@ def test_a_message_lives_as_long_as_a_record_of_its_revision() -> None:
         send(pair, Compact(pair.machine.revision))
         pair.free_all()
     assert entries(pair.store) == without
+
+
+def test_deletes_during_nospace_store_no_message_and_no_new_name() -> None:
+    pair, keys = Pair(MemStore()), [b"%d" % n for n in range(20)]
+    send(pair, Publish(tuple(map(Put, keys))), author=ADDRESS + b"0")
+    send(pair, Alarm(1, 1, 1))
+    for key, kind in zip(keys, [ADDRESS, CERTIFICATE] * 10, strict=True):
+        send(pair, Publish((), (key,), message=b"why"), author=kind + key)
+    texts = [value[4:] for key, value in entries(pair.store).items() if key[:1] in b"am"]
+    assert sorted(texts) == [b"0", b"other", b"other"] and stamps(pair.store) == {}
+    send(pair, Alarm(2, 1, 1))
+    send(pair, Put(b"k"), author=ADDRESS + b"2")
+    assert stamps(pair.store)[b"k"].author == "2"
+
+
+def test_before_the_alarm_deletes_keep_only_the_messages_that_fit() -> None:
+    pair, keys = Pair(MemStore()), [b"%d" % n for n in range(5)]
+    send(pair, Publish(tuple(map(Put, keys))))
+    deletes = [Publish((), (key,), message=bytes(1000)) for key in (b"missing", *keys)]
+    pair.apply([[Group(deletes, stored_max=pair.machine.stored_bytes + 2500)]])
+    assert sum(key[:1] == b"m" for key in entries(pair.store)) == 2 and stamps(pair.store) == {}
+
+
+@pytest.mark.parametrize(("step", "bytes_max"), [(1, 4096), (64, 64 * 5000), (1 << 40, 64 * 5000)])
+def test_a_set_of_revisions(step: int, bytes_max: int) -> None:
+    ours, model = RevisionSet(), set()
+    for revision in random.Random(1).choices(range(0, 5000 * step, step), k=10_000):
+        assert ours.add(revision) == (revision not in model)
+        model.add(revision)
+    assert ours.memory_bytes <= bytes_max
 
 
 def test_a_message_must_be_short_utf_8() -> None:

@@ -1,0 +1,22 @@
+"""Declarations of revision_set.pyx."""
+
+from libc.stdint cimport uint64_t
+
+# The revisions from 64 * number on. A slot without bits is free.
+ctypedef struct RevisionBlock:
+    uint64_t number
+    uint64_t bits
+
+# It starts as all zeros.
+ctypedef struct Revisions:
+    RevisionBlock *slots
+    size_t slot_count         # 0 or a power of two
+    size_t used
+
+cdef inline size_t revisions_bytes(const Revisions *r) noexcept nogil:
+    return r.slot_count * sizeof(RevisionBlock)
+
+# Adds a revision, and sets *is_new. Returns REC_OK or REC_NOMEM.
+cdef int revisions_add(Revisions *r, uint64_t revision, bint *is_new) noexcept nogil
+# Empties the set, and frees its memory.
+cdef void revisions_clear(Revisions *r) noexcept nogil
