@@ -4,19 +4,40 @@ Both kinds of Storage have the same methods. Like an object store, they read and
 whose names may contain slashes. They raise DiskError or OSError, and `read` and `copy` raise
 FileNotFoundError for a missing file. Callers: backup/archive, cli/backup.
 
-Invariant: a file only appears under its name once it is complete and durable.
+Invariants:
+  1. A file only appears under its name once it is complete and durable.
+  2. A request to a bucket that stalls is reported and repeated. Every request is safe to repeat.
+  3. A download may take any time while bytes arrive.
 """
 
 from __future__ import annotations
 
+import logging
 import os
-from collections.abc import Iterable, Iterator
-from contextlib import contextmanager, suppress
+from collections.abc import Callable, Iterable
+from contextlib import suppress
+from datetime import timedelta
+from functools import cache, partial
 from pathlib import Path
-from typing import NamedTuple
+from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar
 
+from kvnode.backup.bucket_errors import cause_of
 from kvnode.base.atomic_file import atomic_file, fsync_dir
 from kvnode.base.errors import ArgumentError, DiskError
+
+if TYPE_CHECKING:
+    from obstore.store import ObjectStore
+
+STALL_SECONDS = 5.0
+"""A request is given up after this long without a byte of the response."""
+ATTEMPTS = 4
+"""Each attempt waits twice as long as the one before."""
+UPLOAD_BYTES_PER_SECOND = 64_000
+"""obstore does not show an upload's progress. So its first attempt gets the time for this rate."""
+
+_Result = TypeVar("_Result")
+_Warn = Callable[[str], object]
+_log = logging.getLogger("kvnode")
 
 
 class Listing(NamedTuple):
@@ -27,10 +48,10 @@ class Listing(NamedTuple):
     folders: list[str]
 
 
-def open_storage(place: str) -> Storage:
+def open_storage(place: str, warn: _Warn = _log.warning) -> Storage:
     """Opens a path, or a URL such as s3://bucket/folder. Errors: CallerError."""
     if "://" in place:
-        return Bucket(place)
+        return Bucket(place, warn)
     if not place:
         raise ArgumentError("specify a folder or a URL such as s3://bucket/folder")
     return Folder(place)
@@ -88,50 +109,62 @@ def _make_folder(path: Path) -> None:
 
 
 class Bucket:
-    """An object store bucket. Credentials come from the environment, e.g. AWS_ACCESS_KEY_ID."""
+    """An object store bucket. Credentials come from the environment, e.g. AWS_ACCESS_KEY_ID.
 
-    def __init__(self, url: str) -> None:
+    `warn` receives a line for each request that is repeated. Any thread may call it.
+    """
+
+    def __init__(self, url: str, warn: _Warn = _log.warning) -> None:
         from obstore.exceptions import BaseError
-        from obstore.store import from_url
 
         self.place = url
         self.error = BaseError
+        self._warn = warn
+        self._store_for = cache(partial(_connect, url))      # a store's timeout is fixed
         try:
-            # Plain HTTP is only used if the environment sets such an endpoint. The timeout covers a
-            # whole request. With the default of 30 s, no part would arrive below 2.2 Mbit/s.
-            self.store = from_url(url, client_options={"allow_http": True, "timeout": "10m"})
+            self._store_for(STALL_SECONDS)
         except (BaseError, ValueError) as error:
-            raise ArgumentError(f"{url}: {_first_line(error)}; give a folder, or a URL such as "
+            raise ArgumentError(f"{url}: {cause_of(error).text}; give a folder, or a URL such as "
                                 "s3://bucket/folder") from None
 
-    @contextmanager
-    def _errors(self) -> Iterator[None]:
-        try:
-            yield
-        except FileNotFoundError:
-            raise
-        except (self.error, OSError) as error:
-            raise DiskError(f"{self.place}: {_first_line(error)}") from None
+    def _request(
+        self, what: str, send: Callable[[ObjectStore], _Result], upload_bytes: int = 0
+    ) -> _Result:
+        """Calls `send` until it succeeds, at most ATTEMPTS times. `what` names it in messages."""
+        seconds, attempt = STALL_SECONDS, 1
+        while seconds < upload_bytes / UPLOAD_BYTES_PER_SECOND:
+            seconds *= 2
+        while True:
+            try:
+                return send(self._store_for(seconds))
+            except (self.error, OSError) as error:
+                cause = cause_of(error)
+                if isinstance(error, FileNotFoundError) and "NoSuchBucket" not in cause.text:
+                    raise
+            failure = f"{self.place}: cannot {what}: {cause.text}"
+            if not cause.is_transient or attempt == ATTEMPTS:
+                raise DiskError(failure)
+            self._warn(f"Warning: {failure}; trying again")
+            seconds, attempt = seconds * 2, attempt + 1
 
     def write(self, name: str, data: bytes) -> None:
-        with self._errors():
-            self.store.put(name, data, use_multipart=False)
+        self._request(
+            f"write {name}", lambda store: store.put(name, data, use_multipart=False), len(data))
 
     def read(self, name: str) -> bytes:
-        with self._errors():
-            return bytes(self.store.get(name).bytes())
+        return self._request(f"read {name}", lambda store: bytes(store.get(name).bytes()))
 
     def copy(self, name: str, new: str) -> None:
-        with self._errors():
-            self.store.copy(name, new)
+        self._request(f"copy {name}", lambda store: store.copy(name, new))
 
     def remove(self, names: Iterable[str]) -> None:
-        with self._errors(), suppress(FileNotFoundError):
-            self.store.delete([*names])
+        paths = [*names]
+        with suppress(FileNotFoundError):
+            self._request("remove files", lambda store: store.delete(paths))
 
     def listing(self, folder: str = "") -> Listing:
-        with self._errors():
-            found = self.store.list_with_delimiter(folder or None)
+        found = self._request(
+            f"list {folder}/", lambda store: store.list_with_delimiter(folder or None))
         return Listing(
             {item["path"].rpartition("/")[2]: item["last_modified"].timestamp()
              for item in found["objects"]},
@@ -142,6 +175,17 @@ class Bucket:
 Storage = Folder | Bucket
 
 
-def _first_line(error: Exception) -> str:
-    """Drops the debugging details that follow the first line of obstore's errors."""
-    return str(error).partition("\n")[0]
+def _connect(url: str, stall_seconds: float) -> ObjectStore:
+    from obstore.store import S3Store, from_url
+
+    options: dict[str, Any] = {
+        # Plain HTTP is only used if the environment sets such an endpoint.
+        "client_options": {"allow_http": True, "timeout": timedelta(days=1),
+                           "read_timeout": timedelta(seconds=stall_seconds)},
+        # obstore repeats requests in silence, so it may do that only after brief failures.
+        "retry_config": {"retry_timeout": timedelta(seconds=STALL_SECONDS * 0.8)},
+    }
+    store = from_url(url, **options)
+    if isinstance(store, S3Store):      # Object Lock refuses an upload without a checksum.
+        return S3Store.from_url(url, checksum_algorithm="SHA256", **options)
+    return store

@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING
 from kvnode.base.errors import CallerError
 from kvnode.cli.fault import EXIT_ARGS, Fault
 from kvnode.cli.flags import Args, Flag
+from kvnode.cli.printing import report
 
 if TYPE_CHECKING:
     from kvnode.backup.archive import Archive
@@ -66,4 +67,4 @@ def open_archive(args: Args) -> Archive:
                        identities.split(",") if identities else ())
     except CallerError as error:
         raise Fault(str(error), EXIT_ARGS) from None
-    return Archive(open_storage(args.archive), keys)
+    return Archive(open_storage(args.archive, report), keys)

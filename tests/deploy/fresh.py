@@ -22,8 +22,8 @@ from pathlib import Path
 import pytest
 
 from tests.deploy.containers import bare_system, run
-from tests.deploy.programs import CACHE, program
 from tests.support.paths import ROOT
+from tests.support.programs import CACHE, program
 
 CLONE = "/home/user/my projects/kvnode"
 LISTING = "copied-files"

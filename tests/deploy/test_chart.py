@@ -18,7 +18,7 @@ from kvnode.base.errors import UnavailableError
 from kvnode.cli.backup import backup
 from kvnode.server import founding_record
 from tests.deploy.kubernetes import CHART, ApiServer, Namespace, api_server, run
-from tests.deploy.programs import program
+from tests.support.programs import program
 
 pytestmark = pytest.mark.deploy
 

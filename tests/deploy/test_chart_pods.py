@@ -6,8 +6,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.deploy.programs import program
 from tests.support.netns import inside, missing
+from tests.support.programs import program
 
 pytestmark = pytest.mark.deploy
 

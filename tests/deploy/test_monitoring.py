@@ -16,7 +16,6 @@ from urllib.parse import urlencode
 import pytest
 import yaml
 
-from tests.deploy.programs import program
 from tests.support.archives import ArchiverProcess
 from tests.support.authority import Authority
 from tests.support.cluster import Cluster
@@ -24,6 +23,7 @@ from tests.support.http_requests import ask
 from tests.support.node import CLI, Node
 from tests.support.paths import ROOT
 from tests.support.process import Server, free_ports
+from tests.support.programs import program
 from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.deploy

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.deploy.programs import program
+from tests.support.programs import program
 
 WORKFLOWS = Path(__file__).resolve().parents[2] / ".github/workflows"
 

@@ -16,10 +16,10 @@ from pathlib import Path
 
 import pytest
 
-from tests.deploy.programs import program
 from tests.soak.checks import violations
 from tests.soak.evidence import Evidence
 from tests.soak.run import run
+from tests.support.programs import program
 
 
 def main() -> int:

@@ -10,7 +10,6 @@ from pathlib import Path
 
 import pytest
 
-from tests.deploy.programs import program
 from tests.soak import levels
 from tests.soak.checks import violations
 from tests.soak.evidence import Evidence, Line, Log
@@ -18,6 +17,7 @@ from tests.soak.kubernetes import PREFIXES
 from tests.soak.run import run
 from tests.soak.users import GENERATION
 from tests.support.linear import NOT, OK
+from tests.support.programs import program
 
 
 class Forged(Evidence):

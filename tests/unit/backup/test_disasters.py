@@ -9,6 +9,7 @@ import shlex
 import shutil
 import signal
 import time
+from contextlib import nullcontext
 from pathlib import Path
 from typing import Any
 
@@ -40,9 +41,8 @@ def test_the_documented_commands_work(
     text = text.replace("/var/lib/kvnode", str(tmp_path / "restored"))
     follow, listing, restore, _, verify = (
         shlex.split(line)[1:] for line in re.findall(r"^kvnode .*", text, re.MULTILINE))
-    for name in "ACCESS_KEY_ID", "SECRET_ACCESS_KEY", "REGION":
-        monkeypatch.setenv(f"AWS_{name}", "any")
-    with s3_bucket(monkeypatch), Node(tmp_path / "data") as node, Client(
+    bucket = s3_bucket(monkeypatch) if in_s3 else nullcontext()
+    with bucket, Node(tmp_path / "data") as node, Client(
             url := f"http://{node.address}") as client:
         archive = Archive(open_storage(place))
         assert follow[:4] == ["backup", "--archive", place, "--follow"]

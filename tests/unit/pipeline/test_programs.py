@@ -12,12 +12,12 @@ from urllib.request import urlopen
 
 import pytest
 
-from tests.deploy.programs import program
 from tests.ecosystem import programs
 from tests.ecosystem.suite import need
 from tests.support.dns_client import SRV, A, ask
 from tests.support.node import ROOT
 from tests.support.process import free_ports
+from tests.support.programs import program
 from tests.support.waiting import wait_until
 from tests.unit.pipeline.store import StoreUnderTest
 

@@ -1,4 +1,4 @@
-"""Finds or installs the programs that `make test-deploy` needs.
+"""Finds or installs the programs that tests need.
 
 A program on PATH is used as it is. Otherwise it comes from conda-forge or Debian.
 """
@@ -29,6 +29,7 @@ CONDA = {
     "kubeadm": "kubernetes-server",
     "kubelet": "kubernetes-node",
     "kube-proxy": "kubernetes-node",
+    "minio": "minio-server",
     "prometheus": "prometheus",
     "traefik": "traefik",
     "actionlint": "actionlint",
