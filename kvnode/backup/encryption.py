@@ -17,6 +17,8 @@ import pyrage
 from kvnode.base.errors import CallerError, CorruptionError
 
 _SECRET = "AGE-SECRET-KEY-"
+_HEADER_BYTES_MAX = 32 << 10
+"""The header lists the recipients, and the time to read it grows with the square of its size."""
 
 
 class NoKeyError(CallerError):
@@ -35,6 +37,9 @@ class AgeKeys:
         self._identities = [key for path in identity_files for key in _read_identities(path)]
         self.encrypts = bool(self._recipients)
         self.decrypts = bool(self._identities)
+        # Half leaves room for the random padding that age adds to a header.
+        if self.encrypts and len(self.encrypt(b"")) > _HEADER_BYTES_MAX // 2:
+            raise CallerError("there are too many recipients; about 150 keys of age fit")
 
     def encrypt(self, data: bytes) -> bytes:
         """Returns an age file for all recipients. It differs on every call."""
@@ -45,6 +50,8 @@ class AgeKeys:
         if not self.decrypts:
             raise NoKeyError(f"{name} is encrypted, and no private key is given; "
                              "name the key's file with --identity or KVNODE_IDENTITY")
+        if not data.startswith(b"age-") or b"\n--- " not in data[:_HEADER_BYTES_MAX]:
+            raise CorruptionError("this file cannot be decrypted (its header is invalid)", name)
         try:
             return bytes(pyrage.decrypt(data, self._identities))
         except pyrage.DecryptError as error:

@@ -9,16 +9,20 @@ Invariants:
   2. The checksum is that of the stored bytes. So checking needs no private key, and the name of an
      encrypted file can't confirm a guess at its contents.
   3. A file is checked before it is decrypted. So damage is never reported as a wrong key.
+  4. A file expands to at most FREE_BYTES plus RATIO_MAX times its size. A reader stops there, so a
+     small file can't take much memory. The writer pads data that compresses better than that.
 """
 
 from __future__ import annotations
 
 import hashlib
+import struct
 import sys
 
 from kvnode.backup.encryption import AgeKeys
 from kvnode.backup.storage import Storage
 from kvnode.base.errors import CorruptionError
+from kvnode.base.limits import MIB
 
 if sys.version_info >= (3, 14):
     from compression import zstd
@@ -27,6 +31,22 @@ else:
 
 SUFFIX = r"-[0-9a-f]{64}\.zst(?:\.age)?"
 """A regular expression for what follows the stem in a file's name."""
+FREE_BYTES = MIB
+RATIO_MAX = 100
+_SKIPPABLE_FRAME = 0x184D2A50       # RFC 8878, section 3.1.2
+
+
+def _compress(data: bytes) -> bytes:
+    packed: bytes = zstd.compress(data)
+    excess = len(data) - _expanded_bytes_max(packed)
+    if excess > 0:
+        padding = excess // RATIO_MAX
+        packed += struct.pack("<II", _SKIPPABLE_FRAME, padding) + bytes(padding)
+    return packed
+
+
+def _expanded_bytes_max(packed: bytes) -> int:
+    return FREE_BYTES + RATIO_MAX * len(packed)
 
 
 def is_encrypted(name: str) -> bool:
@@ -42,7 +62,7 @@ class PackedFiles:
 
     def pack(self, stem: str, data: bytes) -> tuple[str, bytes]:
         """Returns the name and the bytes that `write` would store."""
-        stored, extension = zstd.compress(data), ".zst"
+        stored, extension = _compress(data), ".zst"
         if self.keys.encrypts:
             stored, extension = self.keys.encrypt(stored), ".zst.age"
         return f"{stem}-{hashlib.sha256(stored).hexdigest()}{extension}", stored
@@ -71,6 +91,7 @@ class PackedFiles:
         stored = self.check(name)
         if is_encrypted(name):
             stored = self.keys.decrypt(stored, name)
+        bytes_max = min(bytes_max, _expanded_bytes_max(stored))
         decompressor = zstd.ZstdDecompressor()
         try:
             data: bytes = decompressor.decompress(stored, bytes_max + 1)
