@@ -20,13 +20,13 @@ from kvnode._core.storage.lmdb_store import LmdbStore
 from kvnode.backup.archive import Archive
 from kvnode.backup.changes import cluster_of, fetch_ahead, list_timelines
 from kvnode.backup.choosing import missing_files, point_in
-from kvnode.backup.job import NO_KEY, scratch
+from kvnode.backup.job import NO_KEY
 from kvnode.backup.packing import is_encrypted
 from kvnode.backup.periods import NotArchivedError, Period
 from kvnode.base.codes import Code, Kind
 from kvnode.base.errors import CorruptionError, RequestError
-from kvnode.base.folders import temporary_folder
-from kvnode.base.limits import QUOTA_BYTES_DEFAULT
+from kvnode.base.folders import scratch, temporary_folder
+from kvnode.base.limits import QUOTA_BYTES_DEFAULT, REVISION_BUMP
 from kvnode.client.client import Client
 from kvnode.client.messages import range_request
 from kvnode.client.pages import Pager
@@ -93,7 +93,7 @@ def compare(archive: Archive, periods: list[Period], client: Client) -> Comparis
         def fill_and_compare(store: LmdbStore) -> None:
             with closing(point.download(archive, folder)) as source:
                 source.check()
-                fill_store(store, source.file, 0, point.revision, point.changes())
+                fill_store(store, source.file, REVISION_BUMP, point.revision, point.changes())
             for restored, digest in zip_longest(
                     keys_of(store), iter(partial(live.read, _DIGEST_BYTES), b"")):
                 if restored is None or _digest(restored) != digest:

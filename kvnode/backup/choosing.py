@@ -5,13 +5,13 @@ Invariant: a restore gets exactly the time or revision that was asked for, or is
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from dataclasses import replace
 from typing import NamedTuple
 
 from kvnode.backup.archive import Archive, Backup
-from kvnode.backup.changes import Changes
-from kvnode.backup.job import scratch, source_of
+from kvnode.backup.changes import Changes, last_file, list_timelines
+from kvnode.backup.job import source_of
 from kvnode.backup.periods import (
     NotArchivedError,
     Period,
@@ -23,6 +23,7 @@ from kvnode.backup.periods import (
     without_snapshot,
 )
 from kvnode.base.errors import CorruptionError
+from kvnode.base.folders import scratch
 from kvnode.etcd_snapshot.source import Source
 
 
@@ -33,16 +34,29 @@ class RestorePoint(NamedTuple):
     revision: int
     period: Period | None = None
 
-    def download(self, archive: Archive, destination: str) -> Source:
+    def download(
+        self, archive: Archive, destination: str,
+        progress: Callable[[str, int, int], None] = lambda stage, done, total: None,
+    ) -> Source:
         """Opens a local copy of the snapshot. Errors: those of `Archive.read`."""
         with scratch(destination) as file:
-            file.writelines(archive.read(self.snapshot))
+            progress("downloading", 0, self.snapshot.bytes)
+            for part in archive.read(self.snapshot):
+                file.write(part)
+                progress("downloading", file.tell(), self.snapshot.bytes)
             return source_of(file)
 
     def changes(self) -> Iterator[Changes]:
         """Yields the changes after the snapshot. Errors: those of `Period.read`."""
         if self.period:
             yield from self.period.read(self.snapshot.revision + 1, self.revision)
+
+
+def highest_revision(archive: Archive) -> int:
+    """Returns the highest revision of all backups and timelines, even if it can't be restored."""
+    tails = (last_file(archive.storage, one) for one in list_timelines(archive.storage))
+    return max([0, *(one.revision for one in archive.backups()),
+                *(tail.last for tail in tails if tail)])
 
 
 def point_in(period: Period, revision: int, time_ms: int | None = None) -> RestorePoint:

@@ -6,20 +6,16 @@ not pin pages of the member's database, and the snapshot is verified before it i
 
 from __future__ import annotations
 
-import os
-import tempfile
 import time
 from collections.abc import Callable
 from contextlib import closing
-from pathlib import Path
-from typing import BinaryIO, cast
+from typing import BinaryIO
 
 from kvnode._core.etcd_files.summary import newest_revision
 from kvnode.backup.archive import Archive, Backup
 from kvnode.base.codes import Code, Kind
 from kvnode.base.errors import RequestError, UnavailableError
-from kvnode.base.folders import temporary_folder
-from kvnode.base.system_calls import memfd_create
+from kvnode.base.folders import scratch
 from kvnode.client.client import Client
 from kvnode.client.messages import message
 from kvnode.client.snapshot_download import receive
@@ -27,19 +23,6 @@ from kvnode.etcd_snapshot.heads import read_heads
 from kvnode.etcd_snapshot.source import Source
 
 NO_KEY = b"\0"          # an unlikely key, read only for the response header
-
-
-def scratch(destination: str = "") -> BinaryIO:
-    """Returns an anonymous temporary file for data that is on its way to a path or a URL.
-
-    It is in TMPDIR, /var/tmp, the destination or /tmp. If none is writable, it is in memory.
-    """
-    local = destination and "://" not in destination
-    near = [Path(destination), *Path(destination).parents] if local else []
-    existing = [str(path) for path in near if os.path.isdir(path)]
-    if folder := temporary_folder("/var/tmp", *existing[:1], "/tmp"):
-        return cast(BinaryIO, tempfile.TemporaryFile(dir=folder))
-    return open(memfd_create("kvnode-backup"), "w+b")
 
 
 def source_of(file: BinaryIO) -> Source:

@@ -3,6 +3,10 @@
 from __future__ import annotations
 
 import os
+from pathlib import Path
+from typing import BinaryIO, cast
+
+from kvnode.base.system_calls import memfd_create
 
 LOST_AND_FOUND = "lost+found"
 """A new ext4 volume has this folder. Usually only root can read it."""
@@ -22,3 +26,18 @@ def temporary_folder(*candidates: str) -> str | None:
         if os.path.isdir(folder) and os.access(folder, os.W_OK | os.X_OK):
             return os.path.abspath(folder)
     return None
+
+
+def scratch(destination: str = "") -> BinaryIO:
+    """Returns an anonymous temporary file for data that is on its way to a path or a URL.
+
+    It is in TMPDIR, /var/tmp, the destination or /tmp. If none is writable, it is in memory.
+    """
+    import tempfile  # slow to import, and most commands don't need it
+
+    local = destination and "://" not in destination
+    near = [Path(destination), *Path(destination).parents] if local else []
+    existing = [str(path) for path in near if os.path.isdir(path)]
+    if folder := temporary_folder("/var/tmp", *existing[:1], "/tmp"):
+        return cast(BinaryIO, tempfile.TemporaryFile(dir=folder))
+    return open(memfd_create("kvnode-backup"), "w+b")

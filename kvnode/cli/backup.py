@@ -14,6 +14,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from kvnode.base.errors import CorruptionError, KvnodeError
+from kvnode.base.limits import REVISION_BUMP
 from kvnode.base.times import to_ms
 from kvnode.cli.backup_flags import ENCRYPT_TO, IDENTITY, open_archive
 from kvnode.cli.cluster_view import human_bytes
@@ -30,6 +31,7 @@ from kvnode.cli.flags import (
     when,
 )
 from kvnode.cli.printing import duration, report, write_line
+from kvnode.cli.progress_bar import PROGRESS_FLAGS, ProgressBar, wants_bar
 from kvnode.cli.session import (
     SIMPLE_OR_JSON,
     client_command,
@@ -38,10 +40,12 @@ from kvnode.cli.session import (
     endpoints,
     warn_if_unavailable,
 )
-from kvnode.cli.snapshot import RESTORE_FLAGS, restore_member
+from kvnode.cli.snapshot import restore_flags, restore_member
 
 if TYPE_CHECKING:
     from kvnode.backup.archive import Archive, Backup
+    from kvnode.backup.changes import Changes
+    from kvnode.backup.choosing import RestorePoint
     from kvnode.backup.periods import Period
 
 _Row = tuple[dict[str, Any], str]
@@ -293,7 +297,7 @@ def _check(name: str, verify: Callable[[], bool]) -> bool:
     "[NAME]", _PLACE, IDENTITY,
     when("at", "Restore this revision, or a time such as 2027-01-05T14:03Z or 15m (ago)",
          default=None),
-    *RESTORE_FLAGS)
+    *restore_flags(None, "to a billion above the archive's highest revision"), *PROGRESS_FLAGS)
 def restore(args: Args) -> None:
     """Creates a member's data directory from a backup.
 
@@ -304,10 +308,10 @@ def restore(args: Args) -> None:
     kvnode backup restore --archive s3://bucket/folder --data-dir /var/lib/kvnode --at 81234
     kvnode backup restore --archive s3://bucket/folder --data-dir DIR --at 2027-01-05T14:03:00Z
 
-    To restore several members, run it on one machine. On the others, give the NAME that it
-    prints, and its revision as --at. All need the same --initial-cluster.
+    To restore several members, run it on one machine. On the others, give the NAME, --at and
+    --bump-revision that it prints. All need the same --initial-cluster.
     """
-    from kvnode.backup.choosing import choose
+    from kvnode.backup.choosing import choose, highest_revision
 
     (name,) = positional(args, 1, "backup restore takes one name") if args.positional else ("",)
     if isinstance(args.at, int) and args.at < 1:
@@ -315,8 +319,30 @@ def restore(args: Args) -> None:
     archive = open_archive(args)
     point = (choose(archive, name, time_ms=to_ms(args.at)) if isinstance(args.at, datetime)
              else choose(archive, name, args.at or 0))
-    restore_member(args, f"{point.snapshot.name} at revision {point.revision}",
-                   partial(point.download, archive), point.revision, changes=point.changes())
+    if args.bump_revision is None:
+        # Clients may have seen any revision of any timeline.
+        args.bump_revision = max(highest_revision(archive) - point.revision, 0) + REVISION_BUMP
+    _restore_point(args, archive, point)
+
+
+def _restore_point(args: Args, archive: Archive, point: RestorePoint) -> None:
+    bar, start = ProgressBar(wants_bar(args)), point.snapshot.revision
+
+    def changes() -> Iterator[Changes]:
+        for one in point.changes():
+            bar.progress("replaying", one.last - start, point.revision - start)
+            yield one
+        bar.progress("restoring", 0, None)
+
+    try:
+        done = restore_member(
+            args, f"{point.snapshot.name} at revision {point.revision}",
+            partial(point.download, archive, progress=bar.progress), point.revision,
+            changes=changes())
+    finally:
+        bar.remove_bar()
+    write_line(f"{done}\nRestore the other members with: {point.snapshot.name} "
+               f"--at {point.revision} --bump-revision {args.bump_revision}")
 
 
 backup = {"": take, "list": list_backups, "verify": verify, "restore": restore}

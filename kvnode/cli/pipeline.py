@@ -39,12 +39,12 @@ from kvnode.cli.flags import (
     command,
     number,
     positional,
-    refuse_both,
     switch,
     when,
 )
 from kvnode.cli.guesses import REVERT_OR_ROLLBACK
 from kvnode.cli.printing import report, write_line
+from kvnode.cli.progress_bar import PROGRESS_FLAGS, wants_bar
 from kvnode.cli.session import GLOBAL, client_command, connect, output
 
 if TYPE_CHECKING:
@@ -81,15 +81,11 @@ def _parse_documents(text: str | None) -> str | list[int] | None:
 
 _PREFIX = Flag("prefix", "The folder of keys to work on, such as /shop/", "", "PREFIX",
                parse=os.fsencode)
-_PROGRESS_FLAGS = (
-    switch("progress", "Show a progress bar  [on a terminal]", None),
-    switch("no-progress", "Do not show a progress bar"),
-)
 _TARGET_FLAGS = (
     _PREFIX,
     Flag("exclude", "Keys below the prefix that belong to others, such as 'team/**'; "
          "comma-separated or repeated", None, "PATTERNS", repeats=True),
-    *_PROGRESS_FLAGS,
+    *PROGRESS_FLAGS,
 )
 _LISTS = choice("lists", "A list is one json value, or has numbered keys, or padded "
                 "ones that sort as its items do  [json]", ("json", "numbered", "padded"))
@@ -370,7 +366,7 @@ def export(args: Args) -> None:
     number("depth", "List folders down to so many levels below the prefix  [2]", 2, 0),
     number("limit", "List only so many of the largest folders (0 = all)  [20]", 20, 0),
     number("top", "List so many of the largest and the most often written keys  [10]", 10, 0),
-    *_PROGRESS_FLAGS,
+    *PROGRESS_FLAGS,
 )
 def du(args: Args) -> None:
     """Shows what fills the store: the largest folders and keys, and the most often written keys.
@@ -449,10 +445,8 @@ def _reading(args: Args) -> Iterator[tuple[Client | RecordedPast, Display]]:
 def _display(args: Args) -> Iterator[Display]:
     from kvnode.cli.pipeline_output import Display
 
-    refuse_both(args, "progress", "no-progress")
     as_json = output(args, "fields", "protobuf", "table").name == "json"
-    with_bar = sys.stderr.isatty() if args.progress is None else args.progress
-    display = Display(as_json, with_bar and not args.no_progress)
+    display = Display(as_json, wants_bar(args))
     try:
         yield display
     finally:

@@ -14,13 +14,13 @@ from typing import Any
 from kvnode.base.times import format_iso
 from kvnode.cli.cluster_view import human_bytes
 from kvnode.cli.printing import discard_output, report, write_line
+from kvnode.cli.progress_bar import ProgressBar
 from kvnode.client.results import KeyValue, Stamp
 from kvnode.pipeline import Change, Exported, History, Plan, Result, Size, Summary, Usage, stamps
 from kvnode.pipeline.keys import common_length, printable
 
 _SIGNS = {"added": "+", "changed": "~", "deleted": "-"}
 _COLOURS = {"+": 32, "~": 33, "-": 31}
-_UNITS = {"downloading": "snapshots", "replaying": "revisions"}     # of the stages in an archive
 _HISTORY_KEYS = 3
 _SHOWN_KEY_BYTES = 200
 _ALIGNED_KEYS = 1000            # `blame` aligns its columns in blocks of so many lines
@@ -28,38 +28,14 @@ _ALIGNED_WIDTH_MAX = 60
 _DIFF_PAIRS_MAX = 250_000       # of lines; in the worst case, difflib takes cubic time
 
 
-class Display:
+class Display(ProgressBar):
     """The output of one command. The bar is on standard error, and goes before any other text."""
 
     def __init__(self, as_json: bool, with_bar: bool) -> None:
+        super().__init__(with_bar)
         self._as_json = as_json
-        self._with_bar = with_bar
         self._with_colour = (
             sys.stdout.isatty() and not os.getenv("NO_COLOR") and os.getenv("TERM") != "dumb")
-        self._bar: Any = None
-
-    def progress(self, stage: str, done: int, total: int | None) -> None:
-        """Updates the bar. Each stage gets a new one."""
-        if not self._with_bar:
-            return
-        from rich.console import Console
-        from rich.progress import Progress
-
-        if self._bar is None or self._bar.tasks[0].description != stage:
-            self.remove_bar()
-            unit = _UNITS.get(stage, "keys")
-            self._bar = Progress(
-                *Progress.get_default_columns(), "{task.completed:,} " + unit, transient=True,
-                console=Console(stderr=True, force_terminal=True), redirect_stdout=False)
-            self._bar.add_task(stage, total=total)
-            self._bar.start()
-        self._bar.update(self._bar.task_ids[0], completed=done, total=total)
-
-    def remove_bar(self) -> None:
-        """Removes the bar until the next progress."""
-        if self._bar is not None:
-            self._bar.stop()
-            self._bar = None
 
     def remarks(self, plan: Plan) -> None:
         """Reports what was left out of the source."""

@@ -22,7 +22,7 @@ from kvnode.cli.printing import write_line
 from kvnode.cli.session import client_command, connect, endpoints, output
 
 if TYPE_CHECKING:
-    from kvnode.etcd_files.buckets import Changes
+    from kvnode.etcd_files.without_history import Changes
     from kvnode.etcd_snapshot.source import Source
     from kvnode.server.identity import Identity
 
@@ -39,13 +39,13 @@ MEMBER_FLAGS = (
 """The flags of `serve` that identify the new member."""
 _RECORD = Flag("founding-configmap", "Name the new cluster in this Kubernetes ConfigMap, so that "
                "members with older data don't serve", metavar="NAME")
-RESTORE_FLAGS = (
-    *MEMBER_FLAGS,
-    _RECORD,
-    number("bump-revision", "Raise the revision by this much and compact up to it, so that "
-           f"watchers notice the restore (0 = do neither)  [{REVISION_BUMP}]",
-           REVISION_BUMP, least=0),
-)
+
+
+def restore_flags(bump: int | None, bump_text: str) -> tuple[Flag, ...]:
+    """Returns the flags of a restore, with this default for --bump-revision."""
+    return *MEMBER_FLAGS, _RECORD, number(
+        "bump-revision", "Raise the revision by this much and drop the history, so that watchers "
+        f"notice the restore (0 = do neither)  [{bump_text}]", bump, least=0)
 
 
 @client_command(
@@ -102,7 +102,7 @@ def status(args: Args) -> None:
 
 @command(
     "FILE",
-    *RESTORE_FLAGS,
+    *restore_flags(REVISION_BUMP, str(REVISION_BUMP)),
     when("at", "Restore the state at this revision  [the newest]"),
     switch("skip-hash-check", "Accept a copy of member/snap/db, which has no checksum"),
     switch("mark-compacted", "Implied by --bump-revision; accepted as in etcdutl", None),
@@ -123,14 +123,15 @@ def restore(args: Args) -> None:
     if args.mark_compacted is False and args.bump_revision:
         raise Fault("--bump-revision requires --mark-compacted", EXIT_ARGS,
                     "--bump-revision 0 leaves the revisions as they are")
-    restore_member(args, path, lambda _: Source(path), args.at, check=not args.skip_hash_check)
+    write_line(restore_member(args, path, lambda _: Source(path), args.at,
+                              check=not args.skip_hash_check))
 
 
 def restore_member(
     args: Args, what: str, fetch: Callable[[str], Source], revision: int, check: bool = True,
     changes: Iterable[Changes] = (),
-) -> None:
-    """Creates the data directory that RESTORE_FLAGS describe.
+) -> str:
+    """Creates the data directory that `restore_flags` describe. Returns a line for the user.
 
     `fetch(data directory)` opens the snapshot `what`. See also server/restoring.
     """
@@ -140,11 +141,11 @@ def restore_member(
     with closing(fetch(data_dir)) as source:
         identity = restore(source, data_dir, identity, args.bump_revision, upto=revision,
                            check=check, wal_dir=args.wal_dir, changes=changes)
-    _finish(args, f"Restored {what}", data_dir, identity)
+    return _finish(args, f"Restored {what}", data_dir, identity)
 
 
-def _finish(args: Args, done: str, data_dir: str, identity: Identity) -> None:
-    """Records the new cluster if that is wanted, and says how to start the member."""
+def _finish(args: Args, done: str, data_dir: str, identity: Identity) -> str:
+    """Records the new cluster if that is wanted. Returns how to start the member."""
     if args.founding_configmap:
         from kvnode.server.founding_record import claim_cluster
 
@@ -153,8 +154,8 @@ def _finish(args: Args, done: str, data_dir: str, identity: Identity) -> None:
         except KvnodeError as error:
             raise Fault(f"{data_dir} is complete, but {error}",
                         hint="delete that directory, and run the command again") from None
-    write_line(f"{done} into {data_dir}: start it with "
-               f"`kvnode serve --name {quote(identity.name)} --data-dir {quote(data_dir)}`")
+    return (f"{done} into {data_dir}: start it with "
+            f"`kvnode serve --name {quote(identity.name)} --data-dir {quote(data_dir)}`")
 
 
 def _new_identity(args: Args) -> tuple[str, Identity]:
@@ -204,5 +205,5 @@ def migrate(args: Args) -> None:
         identity = restoring.migrate(best, data_dir, identity, wal_dir=args.wal_dir,
                                      keeps_members=not args.initial_cluster)
         entries = len(best.log.entries)
-    _finish(args, f"Migrated {best.path}, including {entries} entries of its log,", data_dir,
-            identity)
+    done = f"Migrated {best.path}, including {entries} entries of its log,"
+    write_line(_finish(args, done, data_dir, identity))

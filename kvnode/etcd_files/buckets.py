@@ -26,21 +26,23 @@ import json
 import re
 import struct
 from collections.abc import Iterable
-from typing import Protocol
 
 from google.protobuf.message import DecodeError
 
 from kvnode._core.etcd_files.bolt_reader import BoltReader
+from kvnode._core.etcd_files.history_filter import HistoryFilter
 from kvnode._core.etcd_files.importer import Importer
 from kvnode._core.storage.lmdb_store import LmdbStore
 from kvnode._core.storage.store_txn import TREE_AUTH, TREE_META, ReadTxn, WriteTxn
 from kvnode.base.errors import CallerError, CorruptionError
+from kvnode.base.folders import scratch
 from kvnode.base.limits import NAME_BYTES_MAX, RESTORED_COUNTER_MAX
 from kvnode.base.versions import (
     ETCD_CLUSTER_VERSION,
     ETCD_STORAGE_VERSION,
     FORMAT_FIRST,
 )
+from kvnode.etcd_files.without_history import Changes, LiveChanges
 from kvnode.etcd_snapshot.heads import FORMAT_KEY, read_heads
 from kvnode.net.members import Member, decode_members, decode_table
 from kvnode.proto import auth_pb2 as authpb
@@ -162,36 +164,30 @@ def read_members(file: BoltReader) -> MemberTable:
     return MemberTable.of(members)._replace(removed=removed)
 
 
-class Changes(Protocol):
-    """Events in field 11 of `data`, of which the revisions `first` to `last` are imported.
-
-    `leases` has the TTLs of their leases by ID, or 0 if that is not known.
-    """
-
-    @property
-    def data(self) -> bytes: ...
-    @property
-    def first(self) -> int: ...
-    @property
-    def last(self) -> int: ...
-    @property
-    def leases(self) -> dict[int, int]: ...
-
-
 def fill_store(
     store: LmdbStore, file: BoltReader, bump: int = 0, upto: int = 0,
     changes: Iterable[Changes] = (),
 ) -> None:
     """Imports a file's state into an empty store, except for the cluster id and the members.
 
-    A nonzero `bump` raises the revision by that much and compacts up to it. A nonzero `upto` rolls
-    the keys back to that revision. Leases, users and alarms are never rolled back.
+    A nonzero `bump` raises the revision by that much and compacts up to it, so the history is not
+    even written. A nonzero `upto` rolls the keys back to that revision. Leases, users and alarms
+    are never rolled back.
     `changes` continue the file's revisions.
-    Blocking. Errors: CorruptionError, DiskError, CallerError.
+    Blocking. Errors: CorruptionError, DiskError, CallerError, OSError.
     """
     heads = read_heads(file)
-    importer = Importer(store, store.release)
-    newest, state_hash = importer.run(file, upto, changes)
+    history = HistoryFilter()
+    importer = Importer(store, store.release, history)
+    with scratch() as waiting:
+        if bump:
+            # Up to a finished compaction, each key has only one record.
+            first = heads.compacted + 1 if heads.compaction_done else 1
+            history.scan_file(file, first, upto or RESTORED_COUNTER_MAX)
+            live = LiveChanges(history, waiting)
+            live.collect(changes)
+            changes = live
+        newest, state_hash = importer.run(file, upto, changes)
     newest = max(newest, heads.revision_min)
     if upto and not heads.revision_min <= upto <= newest:
         raise CallerError(f"revision {upto} is not in {file.path}: it holds {heads.revision_min} "

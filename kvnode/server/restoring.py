@@ -33,10 +33,11 @@ from kvnode.base.errors import CallerError, DiskError
 from kvnode.base.folders import names_in
 from kvnode.base.ids import MemberID
 from kvnode.base.limits import QUOTA_BYTES_DEFAULT, SEGMENT_BYTES_DEFAULT
-from kvnode.etcd_files.buckets import Changes, fill_store
+from kvnode.etcd_files.buckets import fill_store
 from kvnode.etcd_files.member import EtcdMember
 from kvnode.etcd_files.replay import replay
 from kvnode.etcd_files.wal import Entry
+from kvnode.etcd_files.without_history import Changes
 from kvnode.etcd_snapshot.heads import read_heads
 from kvnode.etcd_snapshot.source import Source
 from kvnode.net.members import Member

@@ -73,7 +73,7 @@ def test_documented_backup_commands_work(
     with Node(Path(restored)) as node, Client(f"http://{node.address}") as client:
         found = client.range("", prefix=True)
         assert [kv.value for kv in found.kvs] == [b"second"]
-        assert found.header.revision == 1_000_000_003
+        assert found.header.revision == 1_000_000_004
     # The cluster recorded the backup without changing its keys or its revision.
     with urllib.request.urlopen(f"http://{cluster.address}/metrics") as page:
         (age,) = re.findall(r"^kvnode_backup_age_seconds (\S+)", page.read().decode(), re.M)
@@ -85,6 +85,28 @@ def test_documented_backup_commands_work(
         part.write_bytes(part.read_bytes()[:-1])
     assert run(["backup", "verify", "--archive", f"{tmp_path}/backups/kvnode"]) == 1
     assert ": damaged: " in capfd.readouterr().err
+
+
+def test_a_second_restore_does_not_reuse_revisions(
+    cluster: Node, tmp_path: Path, capfd: pytest.CaptureFixture[str]
+) -> None:
+    place = f"--archive={tmp_path}/backups"
+
+    def restore(folder: str, *words: str) -> list[str]:
+        """Returns the arguments for the other members."""
+        assert run(["backup", "restore", place, f"--data-dir={tmp_path / folder}", *words]) == 0
+        output = capfd.readouterr()
+        assert ("downloading" in output.err) == ("--progress" in words)
+        return output.out.partition("other members with: ")[2].split()
+
+    assert run(["backup", place, f"--endpoints=http://{cluster.address}"]) == 0
+    first = restore("first", "--progress")
+    with Node(tmp_path / "first") as node, Client(node.endpoint) as client:
+        seen = client.put("after", "the restore").revision
+        assert run(["backup", place, f"--endpoints=http://{node.address}"]) == 0
+    _, _, revision, _, bump = restore("second", first[0])
+    assert int(revision) + int(bump) == seen + 1_000_000_000
+    assert restore("other", *first) == first
 
 
 def test_backup_of_etcd(tmp_path: Path, capfd: pytest.CaptureFixture[str]) -> None:

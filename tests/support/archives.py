@@ -101,7 +101,7 @@ def restored(archive: Archive, **wanted: Any) -> list[Row]:
 
     def fill(store: LmdbStore) -> None:
         with closing(point.download(archive, "")) as source:
-            fill_store(store, source.file, 0, point.revision, point.changes())
+            fill_store(store, source.file, 1, point.revision, point.changes())
         rows.extend(map(row, keys_of(store)))
 
     with tempfile.TemporaryDirectory() as folder:

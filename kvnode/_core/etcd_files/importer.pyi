@@ -1,6 +1,7 @@
 from collections.abc import Callable, Iterable
 
 from kvnode._core.etcd_files.bolt_reader import BoltReader
+from kvnode._core.etcd_files.history_filter import HistoryFilter
 from kvnode._core.storage.store import Store
 from kvnode._core.storage.store_txn import WriteTxn
 
@@ -13,7 +14,9 @@ class StampBucket:
     def __init__(self, file: BoltReader) -> None: ...
 
 class Importer:
-    def __init__(self, store: Store, release: Callable[[], None]) -> None: ...
+    def __init__(
+        self, store: Store, release: Callable[[], None], history: HistoryFilter
+    ) -> None: ...
     def run(
         self, file: BoltReader, upto: int, changes: Iterable[object] = ()
     ) -> tuple[int, int]: ...

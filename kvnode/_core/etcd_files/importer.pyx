@@ -28,6 +28,7 @@ from kvnode._core.codec.kv_messages cimport KeyValue, decode_kv
 from kvnode._core.codec.stamp_messages cimport StampMessage, decode_stamp, stamp_of_kv
 from kvnode._core.etcd_files.bolt_reader cimport BoltReader, Walk
 from kvnode._core.etcd_files.bolt_format cimport fnv1a
+from kvnode._core.etcd_files.history_filter cimport HistoryFilter
 from kvnode._core.mvcc.eras cimport eras_add, eras_store
 from kvnode._core.mvcc.lease_keys cimport (
     LEASE_KEY_BYTES, lease_attach, lease_detach, lease_entry,
@@ -155,7 +156,7 @@ cdef class StampBucket:
 cdef class ChangeWalk:
     """Yields the events of an archive as if they were further records of the file."""
 
-    cdef object files          # an iterator of `Changes`, see etcd_files/buckets
+    cdef object files          # an iterator of `Changes`, see etcd_files/without_history
     cdef object current        # owns the bytes of `message`
     cdef Fields message
     cdef int64_t first, last, revision
@@ -198,9 +199,13 @@ cdef class ChangeWalk:
 
 
 cdef class Importer:
-    """Fills a store. `release` is called after each slice to release the memory that it mapped."""
+    """Fills a store with the records that `history` keeps.
+
+    `release` is called after each slice to release the memory that it mapped.
+    """
 
     cdef Store store
+    cdef HistoryFilter history
     cdef Writer w
     cdef KeyTable keys         # index entries that are not in the store yet
     cdef bint flushed          # an earlier KeyTable has been written to the store
@@ -212,7 +217,8 @@ cdef class Importer:
     cdef uint64_t revision     # the newest revision read
     cdef uint64_t upto
 
-    def __cinit__(self, Store store not None, release):
+    def __cinit__(self, Store store not None, release, HistoryFilter history not None):
+        self.history = history
         self.store = store
         self.release = release
         writer_init(&self.w, &store.ops)
@@ -368,6 +374,8 @@ cdef class Importer:
         if decode_kv(value.p, value.n, &kv) != 0:
             return REC_CORRUPT
         if kv.key.n == 0:              # the record that `etcdutl --bump-revision` leaves
+            return REC_OK
+        if not self.history.keeps(kv.key, main):
             return REC_OK
         kv.mod_revision = <int64_t>main
         memset(&new, 0, sizeof(Meta))

@@ -105,7 +105,7 @@ def test_a_restore_has_the_keys_and_leases_of_its_time(
     assert kvnode(archive, "restore", "--at", time_text(at_ms), "--data-dir", tmp_path / "r") == 0
     with Node(tmp_path / "r") as node, Client(f"http://{node.address}", 60) as second:
         assert live(second) == expected
-        assert second.range("any").revision == revision + REVISION_BUMP
+        assert second.range("any").revision == period.last + REVISION_BUMP
         assert second.time_to_live(new, keys=True).keys == [b"new"]
         assert [second.time_to_live(id).granted_ttl for id in (new, brief)] == [
             700, ENDED_LEASE_SECONDS]

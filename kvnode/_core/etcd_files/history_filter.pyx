@@ -1,0 +1,124 @@
+"""Finds the records that a restore without history can leave out.
+
+Callers: etcd_files/without_history, the importer. They first show the filter all records in order
+(`scan_*`), and then ask which ones to keep.
+
+Invariants:
+1. If a record is dropped, so are all older records of its key. So no deleted key comes back.
+2. The newest revision stays whole, with its deletions, because its records hold its time.
+3. The first event that is kept of a revision has its stamp.
+4. Memory grows only with the keys that have a history: about 130 bytes for each, plus the key.
+"""
+
+from libc.stdint cimport int64_t
+
+from kvnode._core.bytes.buf cimport (
+    kv_buf_clear, kv_buf_free, kv_load_be64, kv_put_bytes, kv_put_varint, kv_slice,
+)
+from kvnode._core.bytes.protobuf_fields cimport (
+    Fields, bytes_field_size, fields_of, int_field_size, put_int_field, put_message_field,
+)
+from kvnode._core.bytes.slices cimport bytes_of, slice_of
+from kvnode._core.codec.changes cimport Change, next_change
+from kvnode._core.codec.kv_messages cimport KeyValue, decode_kv
+from kvnode._core.codec.stamp_messages cimport stamp_of_kv
+from kvnode._core.etcd_files.bolt_reader cimport BoltReader, Walk
+
+from kvnode.base.errors import CorruptionError
+
+cdef enum:
+    REVISION_BYTES = 17        # a tombstone's name has one more
+    EVENTS = 11
+    STAMP = 1000
+
+
+cdef KeyValue kv_of(const Change *change) except *:
+    cdef KeyValue kv
+    if decode_kv(change.kv.p, change.kv.n, &kv) != 0:
+        raise CorruptionError("a change in the archive is malformed")
+    return kv
+
+
+cdef class HistoryFilter:
+    """Keeps every record, until a scan has found a newer one for its key."""
+
+    def __cinit__(self):
+        self.keep_from = {}
+
+    def __dealloc__(self):
+        kv_buf_free(&self.events)
+        kv_buf_free(&self.kv)
+
+    def scan_file(self, BoltReader file not None, int64_t first, int64_t last):
+        """Scans the revisions `first` to `last` of a database. Errors: CorruptionError."""
+        cdef Walk walk = file.walk(b"key")
+        cdef kv_slice name, value
+        cdef KeyValue kv
+        cdef int64_t revision
+        with nogil:
+            while walk.next(&name, &value):
+                if name.n < REVISION_BYTES:
+                    walk.damaged()
+                revision = <int64_t>kv_load_be64(name.p)
+                if first <= revision <= last:
+                    if decode_kv(value.p, value.n, &kv) != 0:
+                        walk.damaged()
+                    self.scan(&kv, revision, name.n > REVISION_BYTES)
+
+    def scan_changes(self, bytes data not None, int64_t first, int64_t last):
+        """Scans those revisions of a change file. Errors: DecodeError, CorruptionError."""
+        cdef Fields message = fields_of(slice_of(data).p, len(data))
+        cdef Change change
+        cdef KeyValue kv
+        while next_change(&message, &change):
+            if first <= change.revision <= last:
+                kv = kv_of(&change)
+                self.scan(&kv, change.revision, change.deleted)
+
+    def filter_changes(self, bytes data not None, int64_t first, int64_t last):
+        """Returns the events that are kept of a scanned change file. Errors: as in its scan."""
+        cdef Fields message = fields_of(slice_of(data).p, len(data))
+        cdef Change change
+        cdef int64_t revision = 0
+        cdef kv_slice stamp = kv_slice(NULL, 0)     # of `revision`, until a kept event has it
+        kv_buf_clear(&self.events)
+        while next_change(&message, &change):
+            if change.revision != revision:
+                revision, stamp = change.revision, stamp_of_kv(change.kv)
+            if first <= revision <= last and self.keeps(kv_of(&change).key, revision):
+                self.append(&change, stamp)
+                stamp.n = 0
+        return bytes_of(kv_slice(self.events.p, self.events.n))
+
+    cdef int append(self, const Change *change, kv_slice stamp) except -1:
+        """Adds an event to `events`, and gives it `stamp` unless it has one."""
+        kv_buf_clear(&self.kv)
+        kv_put_bytes(&self.kv, change.kv.p, change.kv.n)
+        if stamp.n and not stamp_of_kv(change.kv).n:
+            kv_put_varint(&self.kv, STAMP << 3 | 2)
+            kv_put_varint(&self.kv, stamp.n)
+            kv_put_bytes(&self.kv, stamp.p, stamp.n)
+        kv_put_varint(&self.events, EVENTS << 3 | 2)
+        kv_put_varint(&self.events, int_field_size(change.deleted) + bytes_field_size(self.kv.n))
+        put_int_field(&self.events, 0x08, change.deleted)
+        put_message_field(&self.events, 0x12, self.kv.p, self.kv.n)
+        if self.events.err or self.kv.err:
+            raise MemoryError
+        return 0
+
+    cdef int scan(self, const KeyValue *kv, int64_t revision, bint deleted) except -1 nogil:
+        # A new key replaces nothing, unless the same revision has deleted it.
+        if revision != self.newest:
+            self.newest, self.newest_deletes = revision, False
+        self.newest_deletes |= deleted
+        if kv.version != 1 or self.newest_deletes:
+            with gil:
+                self.keep_from[bytes_of(kv.key)] = <object>revision + deleted
+            self.drops = True
+        return 0
+
+    cdef bint keeps(self, kv_slice key, int64_t revision) except -1 nogil:
+        if not self.drops or revision == self.newest:
+            return True
+        with gil:
+            return revision >= self.keep_from.get(bytes_of(key), 0)
