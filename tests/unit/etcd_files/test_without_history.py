@@ -21,6 +21,7 @@ from kvnode.etcd_files.buckets import fill_store
 from kvnode.proto.kv_pb2 import Event, KeyValue, Stamp
 from kvnode.proto.rpc_pb2 import WatchResponse
 from tests.fuzz.fuzz_bolt_reader import opened
+from tests.support.etcd_databases import META
 
 
 def random_events(seed: int, last: int) -> Iterator[Event]:
@@ -61,7 +62,7 @@ def test_only_the_state_is_written(
     def restore(bump: int, step: int) -> SimpleNamespace:
         (folder := tmp_path / f"{bump}-{step}").mkdir()
         with (closing(LmdbStore(folder, 1 << 26)) as store,
-              opened(build({b"key": records, b"meta": [], b"lease": []})) as file):
+              opened(build({b"key": records, b"meta": sorted(META.items())})) as file):
             fill_store(store, file, bump, upto, files_of(events, 51, upto, step))
             keys = list(keys_of(store))
             with store.begin_read() as txn:
