@@ -22,8 +22,9 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar
 
 from kvnode.backup.bucket_errors import cause_of
-from kvnode.base.atomic_file import atomic_file, fsync_dir
+from kvnode.base.atomic_file import atomic_file
 from kvnode.base.errors import ArgumentError, DiskError
+from kvnode.base.safe_paths import locate, remove_file
 
 if TYPE_CHECKING:
     from obstore.store import ObjectStore
@@ -65,9 +66,8 @@ class Folder:
         self.root = Path(path)
 
     def write(self, name: str, data: bytes) -> None:
-        path = self.root / name
-        _make_folder(path.parent)
-        with atomic_file(path) as file:
+        with (locate(self.root / name, follow_last=False, make_folders=True) as found,
+              atomic_file(found, shared=True) as file):
             file.write(data)
 
     def read(self, name: str) -> bytes:
@@ -79,11 +79,11 @@ class Folder:
     def remove(self, names: Iterable[str]) -> None:
         """Removes files, ignoring missing ones."""
         for name in names:
-            path = self.root / name
-            path.unlink(missing_ok=True)
+            remove_file(self.root / name)
             with suppress(OSError):      # a folder is not empty yet
                 for folder in Path(name).parents[:-1]:
-                    (self.root / folder).rmdir()
+                    with locate(self.root / folder, follow_last=False) as found:
+                        os.rmdir(found.name, dir_fd=found.folder)
 
     def listing(self, folder: str = "") -> Listing:
         """Lists a folder. A missing folder is empty, and so is a link, which may lead anywhere."""
@@ -98,14 +98,6 @@ class Folder:
                     with suppress(FileNotFoundError):       # renamed or removed meanwhile
                         found.files[entry.name] = entry.stat().st_mtime
         return found
-
-
-def _make_folder(path: Path) -> None:
-    """Creates a folder and its parents durably, unless they exist."""
-    if not path.is_dir():
-        _make_folder(path.parent)
-        path.mkdir(mode=0o700, exist_ok=True)
-        fsync_dir(path.parent)
 
 
 class Bucket:

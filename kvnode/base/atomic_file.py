@@ -7,10 +7,14 @@ from __future__ import annotations
 
 import errno
 import os
+import stat
+import sys
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import BinaryIO
+
+from kvnode.base.safe_paths import Location, closing_fd, locate
 
 PART = ".part"
 _NAME_CHARACTERS = 50   # of up to 4 bytes each, so that a unique name fits into 255 bytes
@@ -18,43 +22,92 @@ _NAME_CHARACTERS = 50   # of up to 4 bytes each, so that a unique name fits into
 
 @contextmanager
 def atomic_file(
-    path: str | Path, *, shared: bool = False, sync_folder: bool = True
+    path: str | Path | Location, *, shared: bool = False, sync_folder: bool = True,
+    keep_access: bool = False, mode: int | None = None,
 ) -> Iterator[BinaryIO]:
     """Opens a temporary file with mode 0600, which replaces `path` at the end of the block.
 
     The temporary file is removed after an error. Its name is `path` + PART, so the next write
     removes what a crash has left. To close it early, use `sync_and_close`.
 
-    shared: other programs read or write this folder. The temporary name is then hidden and unique,
-        so writers don't disturb each other. A link or a device at `path` is refused.
+    shared: other programs or users may write to this folder, so every tool sets it. The temporary
+        name is then hidden and unique, so writers don't disturb each other. Links are followed as
+        in base/safe_paths, and a device is refused.
+    keep_access: the new file gets the owner, the mode and the ACL of the old one, if there is one.
+    mode: overrides the new file's mode.
     sync_folder: if False, the caller must call `fsync_dir` to make the new name durable.
 
     Errors: OSError. Durability: after the block.
     """
-    path = Path(path)
-    if shared:
-        if path.is_symlink() or (path.exists() and not path.is_file()):
-            raise OSError(errno.EINVAL, "it is not a regular file")
-        temporary = path.with_name(f".{path.name[:_NAME_CHARACTERS]}.{os.urandom(8).hex()}{PART}")
-    else:
-        if path.is_dir():
-            raise IsADirectoryError(errno.EISDIR, os.strerror(errno.EISDIR), str(path))
-        temporary = path.with_name(path.name + PART)
-        temporary.unlink(missing_ok=True)   # it may have another mode or owner
+    with _location_of(path, shared) as target:
+        if (status := target.status()) and stat.S_ISDIR(status.st_mode):
+            raise IsADirectoryError(errno.EISDIR, os.strerror(errno.EISDIR), str(target.path))
+        if shared:
+            if target.is_special():
+                raise OSError(errno.EINVAL, "it is not a regular file", str(target.path))
+            name = f".{target.name[:_NAME_CHARACTERS]}.{os.urandom(8).hex()}{PART}"
+        else:
+            name = target.name + PART
+            target.beside(name).path.unlink(missing_ok=True)    # it may have another mode or owner
+        temporary = target.beside(name)
+        try:
+            with open(temporary.path, "xb", opener=lambda _, flags: temporary.open(flags)) as file:
+                if keep_access and status:
+                    _copy_access(target, file.fileno(), mode)
+                elif mode is not None:
+                    os.fchmod(file.fileno(), mode)
+                yield file
+                if not file.closed:
+                    sync_and_close(file)
+            os.replace(name, target.name, src_dir_fd=target.folder, dst_dir_fd=target.folder)
+        except BaseException as error:
+            with suppress(OSError):
+                os.unlink(name, dir_fd=target.folder)
+            if isinstance(error, OSError) and error.filename == name:
+                error.filename = str(target.path)
+            raise
+        if sync_folder:
+            target.sync_folder()
+
+
+@contextmanager
+def _location_of(path: str | Path | Location, shared: bool) -> Iterator[Location]:
+    if isinstance(path, Location):
+        yield path
+    elif shared:
+        with locate(path) as found:
+            yield found
+    else:       # a node has checked its own folders
+        with closing_fd(os.open(Path(path).parent, os.O_DIRECTORY)) as folder:
+            yield Location(folder, Path(path).name, Path(path))
+
+
+def _copy_access(source: Location, fd: int, mode: int | None) -> None:
+    with closing_fd(source.open(os.O_RDONLY | os.O_NONBLOCK)) as old_fd:
+        old, new = os.fstat(old_fd), os.fstat(fd)
+        if (old.st_uid, old.st_gid) != (new.st_uid, new.st_gid):
+            try:
+                os.fchown(fd, old.st_uid, old.st_gid)
+            except PermissionError:
+                raise PermissionError(
+                    errno.EPERM, f"only root can keep its owner, {old.st_uid}:{old.st_gid}; give "
+                    "the file to the user who writes it", str(source.path)) from None
+        if sys.platform == "linux":
+            with _if_possible():
+                for name in os.listxattr(old_fd):
+                    with _if_possible():
+                        os.setxattr(fd, name, os.getxattr(old_fd, name))
+        os.fchmod(fd, stat.S_IMODE(old.st_mode) if mode is None else mode)
+
+
+@contextmanager
+def _if_possible() -> Iterator[None]:
+    """Some file systems have no extended attributes, and only root may set some attributes."""
     try:
-        with open(temporary, "xb", opener=private) as file:
-            yield file
-            if not file.closed:
-                sync_and_close(file)
-        os.replace(temporary, path)
-    except BaseException as error:
-        with suppress(OSError):
-            temporary.unlink()
-        if isinstance(error, OSError) and error.filename == str(temporary):
-            error.filename = str(path)
-        raise
-    if sync_folder:
-        fsync_dir(path.parent)
+        yield
+    except OSError as error:
+        if error.errno not in (errno.ENOTSUP, errno.EPERM, errno.EACCES, errno.EINVAL):
+            raise
 
 
 def sync_and_close(file: BinaryIO) -> None:

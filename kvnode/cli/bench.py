@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING, Any
 
 from kvnode.base.errors import ConfigError
 from kvnode.base.option_parsers import parse_size
+from kvnode.base.safe_paths import open_file
 from kvnode.cli import session
 from kvnode.cli.fault import EXIT_ARGS, EXIT_ERROR, EXIT_IO, Fault
 from kvnode.cli.flags import (
@@ -287,11 +288,13 @@ def _present(args: Args, run: Run) -> int:
 
     try:
         if args.save:
-            Path(args.save).write_bytes(run.encode())
+            with open(args.save, "wb", opener=open_file) as file:
+                file.write(run.encode())
         if args.report:
             from kvnode.loadgen.report import render
 
-            Path(args.report).write_text(render(run), encoding="utf-8")
+            with open(args.report, "wb", opener=open_file) as file:
+                file.write(render(run).encode())
     finally:
         if session.flag(args, "write_out") == "json":
             write_line(run.encode())

@@ -8,6 +8,7 @@ from __future__ import annotations
 import os
 
 from kvnode.base.atomic_file import PART, atomic_file
+from kvnode.base.safe_paths import locate, remove_file
 from kvnode.cli.fault import EXIT_ARGS, Fault
 from kvnode.cli.flags import Args, command, positional
 from kvnode.cli.printing import write_line
@@ -72,7 +73,7 @@ def delete(args: Args) -> None:
     """Deletes a context."""
     name = _name(args)
     read_context(name)
-    os.remove(config_path("contexts", name))
+    remove_file(config_path("contexts", name))
     if default_context() == name:
         _write("", "context")
 
@@ -87,9 +88,8 @@ def _name(args: Args) -> str:
 
 def _write(text: str, *path: str) -> None:
     """Replaces a file atomically."""
-    target = config_path(*path)
-    os.makedirs(os.path.dirname(target), mode=0o700, exist_ok=True)
-    with atomic_file(target) as file:
+    with (locate(config_path(*path), make_folders=True) as found,
+          atomic_file(found, shared=True) as file):
         file.write(text.encode())
 
 

@@ -140,9 +140,10 @@ def zmq_key(args: Args) -> None:
     import zmq
 
     from kvnode.base.curve_keys import read_key
+    from kvnode.base.safe_paths import open_file
 
     if not os.path.exists(file):
-        with open(file, "xb", opener=lambda path, flags: os.open(path, flags, 0o600)) as out:
+        with open(file, "xb", opener=lambda path, flags: open_file(path, flags, 0o600)) as out:
             out.write(zmq.curve_keypair()[1] + b"\n")
     write_line(zmq.curve_public(read_key(file).encode()))
 

@@ -24,6 +24,7 @@ from typing import NamedTuple
 
 from kvnode.base.atomic_file import atomic_file
 from kvnode.base.errors import CallerError
+from kvnode.base.safe_paths import locate
 from kvnode.client.endpoints import Endpoint
 from kvnode.client.results import KeyValue
 
@@ -59,7 +60,8 @@ class MirrorCache:
                          kv.version, kv.lease) + kv.key + kv.value for kv in contents.kvs)])
         data = b"%s%d\n%08x\n%s" % (_MAGIC, FORMAT, zlib.crc32(body), body)
         try:
-            with atomic_file(self.path, shared=True) as file:
+            with (locate(self.path, follow_last=False) as found,
+                  atomic_file(found, shared=True) as file):
                 file.write(data)
             self._failure = ""
         except OSError as error:

@@ -24,7 +24,7 @@ def save(parts: Iterable[SnapshotPart], path: Path) -> str:
 
     Errors: CorruptionError, OSError, and whatever `parts` raises. A failure leaves no file.
     """
-    with atomic_file(path) as file:
+    with atomic_file(path, shared=True) as file:
         return receive(parts, file)
 
 

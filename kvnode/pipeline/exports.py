@@ -9,14 +9,15 @@ from __future__ import annotations
 
 import os
 from collections.abc import Callable, Iterable, Iterator
-from contextlib import AbstractContextManager, nullcontext
+from contextlib import ExitStack, contextmanager, nullcontext, suppress
 from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
-from tempfile import TemporaryDirectory
 from typing import BinaryIO
 
-from kvnode.base.atomic_file import atomic_file, private
+from kvnode.base.atomic_file import atomic_file
 from kvnode.base.folders import names_in
+from kvnode.base.safe_paths import closing_fd, locate, work_folder
 from kvnode.base.times import When
 from kvnode.client.client import Client
 from kvnode.client.messages import Data
@@ -82,7 +83,7 @@ def export(
         _check_tree(contents.records, prefix, _file_fault if format == "files" else _text_fault)
     records = _with_progress(contents.records, progress)
     if format == "files":
-        _write_folder(records, prefix, Path(path).resolve())
+        _write_folder(records, prefix, path)
     else:
         with (private_file(output) if isinstance(output, str | os.PathLike)
               else nullcontext(output)) as file:
@@ -97,12 +98,16 @@ def export(
     return Exported(contents.revision, contents.records.item_count, contents.leased)
 
 
-def private_file(path: PathName) -> AbstractContextManager[BinaryIO]:
+@contextmanager
+def private_file(path: PathName) -> Iterator[BinaryIO]:
     """Opens a file that replaces `path` when it is complete, with mode 0600."""
-    real_path = Path(path).resolve()
-    if (os.path.exists(path) or real_path.exists()) and not real_path.is_file():
-        return open(path, "wb")     # a device or a pipe must not be replaced
-    return atomic_file(real_path, shared=True)
+    with locate(path) as found:
+        if found.is_special():      # a device or a pipe must not be replaced
+            with open(found.open(os.O_WRONLY | os.O_TRUNC), "wb") as device:
+                yield device
+        else:
+            with atomic_file(found, shared=True) as file:
+                yield file
 
 
 def _with_progress(records: Spool[Record], progress: Progress) -> Iterator[Record]:
@@ -159,16 +164,22 @@ def _file_fault(name: bytes, value: bytes) -> str:
     return ""
 
 
-def _write_folder(records: Iterable[Record], prefix: bytes, folder: Path) -> None:
+def _write_folder(records: Iterable[Record], prefix: bytes, folder: PathName) -> None:
     """Builds the folder under a name that imports skip, and then moves it into place."""
-    exists = folder.exists()    # then it must stay: it may be a mount point or the current folder
-    with TemporaryDirectory(dir=folder if exists else folder.parent, prefix="..") as temporary:
-        unfinished = Path(temporary, folder.name)
-        unfinished.mkdir(0o700)
+    with locate(folder) as target, ExitStack() as stack:
+        if target.status():     # it must stay: it may be a mount point or the current folder
+            parent, top = stack.enter_context(closing_fd(target.open(os.O_DIRECTORY))), "."
+        else:
+            parent, top = target.folder, target.name
+        work = stack.enter_context(work_folder(parent, f"..{os.urandom(8).hex()}"))
+        if top != ".":
+            os.mkdir(top, 0o700, dir_fd=work)
         for record in records:
-            path = unfinished / os.fsdecode(record.key.removeprefix(prefix))
-            path.parent.mkdir(parents=True, exist_ok=True)
-            with open(path, "xb", opener=private) as file:
+            path = Path(top, os.fsdecode(record.key.removeprefix(prefix)))
+            for above in reversed(path.parents):
+                with suppress(FileExistsError):
+                    os.mkdir(above, dir_fd=work)
+            with open(path, "xb", opener=partial(os.open, mode=0o600, dir_fd=work)) as file:
                 file.write(record.value)
-        for path in list(unfinished.iterdir()) if exists else [unfinished]:
-            path.rename(folder / path.relative_to(unfinished))
+        for name in os.listdir(work):
+            os.rename(name, name, src_dir_fd=work, dst_dir_fd=parent)

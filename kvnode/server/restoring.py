@@ -33,6 +33,7 @@ from kvnode.base.errors import CallerError, DiskError
 from kvnode.base.folders import names_in
 from kvnode.base.ids import MemberID
 from kvnode.base.limits import QUOTA_BYTES_DEFAULT, SEGMENT_BYTES_DEFAULT
+from kvnode.base.safe_paths import locate, work_folder
 from kvnode.etcd_files.buckets import fill_store
 from kvnode.etcd_files.member import EtcdMember
 from kvnode.etcd_files.replay import replay
@@ -63,35 +64,53 @@ def new_identity(flags: Mapping[str, str | None]) -> tuple[str, Identity]:
 
 
 @contextlib.contextmanager
-def _unfinished_in(folder: Path, other: Path, flag: str) -> Iterator[Path]:
-    """Yields the folder UNFINISHED inside `folder`, and removes it afterwards.
+def _unfinished_in(path: str, other: Path, flag: str) -> Iterator[tuple[Path, Path]]:
+    """Yields the folder at `path`, and the folder UNFINISHED in it, which is removed afterwards.
 
-    `folder` must be missing or empty, except that it may contain `other`. Errors: CallerError.
+    Both are paths of open descriptors, so another user can't redirect them with a link.
+    The folder must be missing or empty, except that it may contain `other`. Errors: CallerError.
     """
-    is_new = not os.path.lexists(folder)
-    if is_new:
-        folder.mkdir(mode=0o700, parents=True)
-    unfinished, allowed = folder / UNFINISHED, {UNFINISHED}
-    if other.is_relative_to(folder):
-        allowed.update(other.relative_to(folder).parts[:1])
-    if not folder.is_dir() or names_in(folder) - allowed:
-        raise CallerError(f"{folder} exists and is not empty: choose another --{flag}")
-    held = lock(os.open(folder, os.O_DIRECTORY), f"{folder} is in use by another process")
-    try:
-        shutil.rmtree(unfinished, ignore_errors=True)
-        unfinished.mkdir(mode=0o700)
-        yield unfinished
+    with locate(path, make_folders=True) as found:
+        folder, is_new, allowed = found.path, not found.status(), {UNFINISHED}
         if is_new:
-            fsync_dir(folder.parent)
+            os.mkdir(found.name, 0o700, dir_fd=found.folder)
+        if other.is_relative_to(folder):
+            allowed.update(other.relative_to(folder).parts[:1])
+        used = CallerError(f"{folder} exists and is not empty: choose another --{flag}")
+        try:
+            held = lock(found.open(os.O_DIRECTORY), f"{folder} is in use by another process")
+        except NotADirectoryError:
+            raise used from None
+        try:
+            if names_in(_path_of(held)) - allowed:
+                raise used
+            shutil.rmtree(UNFINISHED, ignore_errors=True, dir_fd=held)
+            with work_folder(held, UNFINISHED) as work, _explaining_errors(folder, _path_of(work)):
+                yield _path_of(held), _path_of(work)
+            if is_new:
+                found.sync_folder()
+        finally:
+            if is_new and not os.listdir(held):
+                os.rmdir(found.name, dir_fd=found.folder)
+            os.close(held)
+
+
+def _path_of(fd: int) -> Path:
+    return Path(f"/proc/self/fd/{fd}")
+
+
+@contextlib.contextmanager
+def _explaining_errors(folder: Path, work: Path) -> Iterator[None]:
+    try:
+        yield
     except DiskError as error:
         if DiskSpace(str(folder)).low():    # LMDB reports a short write as an I/O error.
             raise DiskError(f"No space left for {folder}") from error
         raise
-    finally:
-        shutil.rmtree(unfinished, ignore_errors=True)
-        if is_new and not names_in(folder):
-            folder.rmdir()
-        os.close(held)
+    except OSError as error:
+        if Path(str(error.filename)).is_relative_to(work):
+            error.filename = str(folder)
+        raise
 
 
 @contextlib.contextmanager
@@ -106,21 +125,22 @@ def new_data_dir(path: str, wal_dir: str = "") -> Iterator[Layout]:
     if is_separate and (log == data or log.is_relative_to(data / "member")):
         raise CallerError(f"{log} can't hold the log of {data}: choose another --wal-dir")
     with contextlib.ExitStack() as stack:
-        unfinished = stack.enter_context(
-            _unfinished_in(data, log if is_separate else data, "data-dir"))
+        data_folder, unfinished = stack.enter_context(
+            _unfinished_in(path, log if is_separate else data, "data-dir"))
         layout = Layout(str(unfinished), "")
         os.mkdir(layout.member, mode=0o700)
         if is_separate:
-            os.symlink(stack.enter_context(_unfinished_in(log, data, "wal-dir")), layout.wal)
+            log_folder, new_log = stack.enter_context(_unfinished_in(wal_dir, data, "wal-dir"))
+            os.symlink(new_log, layout.wal)
         yield layout
         if is_separate:
-            for file in list((log / UNFINISHED).iterdir()):
-                file.rename(log / file.name)
-            fsync_dir(log)
-            link_log(layout.wal, str(log))
+            for file in list(new_log.iterdir()):
+                file.rename(log_folder / file.name)
+            fsync_dir(log_folder)
+            link_log(layout.wal, os.readlink(log_folder))
         fsync_dir(layout.member)
-        os.rename(layout.member, data / "member")
-        fsync_dir(data)
+        os.rename(layout.member, data_folder / "member")
+        fsync_dir(data_folder)
 
 
 def create_member(

@@ -13,7 +13,6 @@ from __future__ import annotations
 import logging
 import os
 import shlex
-import shutil
 from contextlib import suppress
 from dataclasses import dataclass
 from errno import EBUSY
@@ -24,6 +23,7 @@ from kvnode.base.atomic_file import atomic_file, sync_and_close
 from kvnode.base.backoff import Backoff
 from kvnode.base.clock import random_fraction
 from kvnode.base.errors import CallerError
+from kvnode.base.safe_paths import real_path, remove_file, touch_file
 from kvnode.client.mirror import REFRESH_SECONDS
 from kvnode.client.shell import CommandError, run_action, run_check
 from kvnode.client.threads import in_thread
@@ -63,7 +63,7 @@ class RenderedFile:
         try:
             if self.reload and os.path.exists(self._reload_due):
                 await run_action(_with_path(self.reload, str(self.path)), self.seconds)
-                self._reload_due.unlink(missing_ok=True)
+                remove_file(self._reload_due)
         except CommandError as error:
             failures.append(f"{self.path} was replaced, but the reload {error}")
         except OSError as error:
@@ -89,7 +89,9 @@ class RenderedFile:
 
     @property
     def _reload_due(self) -> Path:
-        path = Path(os.path.realpath(self.path))
+        path = self.path
+        with suppress(OSError):     # writing the file reports that
+            path = real_path(path)
         return path.with_name(f".{path.name}.reload")
 
     def _holds(self, data: bytes) -> bool:
@@ -109,37 +111,19 @@ class RenderedFile:
         await feed.accept(contents)
 
     async def _replace(self, data: bytes) -> None:
-        path, was_due = os.path.realpath(self.path), self._reload_due.exists()
+        was_due = self._reload_due.exists()
         try:
-            with atomic_file(path, shared=True) as file:
+            with atomic_file(self.path, shared=True, keep_access=True, mode=self.mode) as file:
                 file.write(data)
                 sync_and_close(file)    # the check may execute it
-                staged = file.name
-                with suppress(FileNotFoundError):
-                    _copy_access(path, staged)
-                if self.mode is not None:
-                    os.chmod(staged, self.mode)
                 if self.check:
-                    await run_check(_with_path(self.check, staged), self.seconds)
+                    await run_check(_with_path(self.check, file.name), self.seconds)
                 if self.reload:
-                    self._reload_due.touch()
+                    touch_file(self._reload_due)
         except OSError:
             if not was_due and not self._holds(data):
-                self._reload_due.unlink(missing_ok=True)
+                remove_file(self._reload_due)
             raise
-
-
-def _copy_access(path: str, staged: str) -> None:
-    """Gives the staged file the owner, the mode and the ACL of the file at `path`."""
-    old, new = os.stat(path), os.stat(staged)
-    if (old.st_uid, old.st_gid) != (new.st_uid, new.st_gid):
-        try:
-            os.chown(staged, old.st_uid, old.st_gid)
-        except PermissionError:
-            raise CallerError(f"only root can keep its owner, {old.st_uid}:{old.st_gid}; "
-                              "give the file to the user who renders it") from None
-    shutil.copystat(path, staged)
-    os.utime(staged)
 
 
 def _with_path(command: str, path: str) -> str:
