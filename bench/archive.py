@@ -10,9 +10,9 @@ import argparse
 import subprocess
 import sys
 import time
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from pathlib import Path
 from statistics import median
 from tempfile import TemporaryDirectory
@@ -141,7 +141,44 @@ def restore(options: Options, scale: float) -> Iterator[Figure]:
     yield Figure("restoring, % of writing", 100 * restoring / writing, 50)
 
 
-CASES = {case.__name__: case for case in (loss, pace, cpu, restore)}
+def _restored_mib(place: str, folder: Path) -> tuple[float, float]:
+    """Returns the size of the restored directory, and the most disk space seen in use meanwhile.
+
+    That includes the temporary files, which have no names.
+    """
+    def mib_of(paths: Iterable[Path]) -> float:
+        return sum({(one := path.stat()).st_ino: one.st_blocks for path in paths}.values()) / 2048
+
+    command, peak = [*CLI, "backup", "restore", f"--archive={place}", f"--data-dir={folder}"], 0.0
+    with subprocess.Popen(command, stdout=subprocess.DEVNULL) as process:
+        while process.poll() is None:
+            with suppress(OSError):
+                opened = Path(f"/proc/{process.pid}/fd").iterdir()
+                unnamed = [path for path in opened if not path.stat().st_nlink]
+                peak = max(peak, mib_of([*folder.rglob("*"), *unnamed]))
+            time.sleep(0.01)
+    assert process.returncode == 0
+    return mib_of(folder.rglob("*")), peak
+
+
+def size(options: Options, scale: float) -> Iterator[Figure]:
+    """A restore of 10 MiB after 600,000 changes, against one from a backup without history."""
+    with (running(options, "kvnode") as side, _archiving(side) as (_, archive),
+          TemporaryDirectory() as plain):
+        _load(side, TXNS, total=round(6000 * scale), clients=16,
+              keys={"hot": {"count": 36_000, "value_size": 256}})
+        _catch_up(side, archive)
+        restored, peak = _restored_mib(archive.storage.place, Path(plain, "archived"))
+        with side.target.client() as client:
+            client.compact(client.range("any").revision, physical=True, timeout=120)
+        _timed("backup", "--archive", plain, "--endpoints", side.target.urls[0])
+        wanted, _ = _restored_mib(plain, Path(plain, "plain"))
+    yield Figure("restored from a plain backup, MiB", wanted)
+    yield Figure("restored from the archive, % of that", 100 * restored / wanted, 120)
+    yield Figure("the peak with temporary files, MiB", peak)
+
+
+CASES = {case.__name__: case for case in (loss, pace, cpu, restore, size)}
 
 
 def main(argv: Sequence[str] | None = None) -> int:
