@@ -11,6 +11,7 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"net/url"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -54,8 +55,15 @@ func New(config Config) (*Client, error) {
 	if len(config.Endpoints) == 0 {
 		return nil, errors.New("kvnode: Config.Endpoints is empty")
 	}
+	if config.Password != "" && config.User == "" {
+		return nil, errors.New("kvnode: Config.Password has no effect without Config.User")
+	}
 	c := &Client{config: config, dialing: make(chan struct{}, 1)}
 	for _, endpoint := range config.Endpoints {
+		if strings.ContainsAny(endpoint, "@?") { // The error must not show a password.
+			return nil, errors.New("kvnode: an endpoint can't contain a login or options; " +
+				"use Config.User and Config.Password")
+		}
 		parsed, err := url.Parse(endpoint)
 		if err != nil || parsed.Scheme != "tcp" || parsed.Port() == "" {
 			return nil, fmt.Errorf("kvnode: write the endpoint %q as tcp://HOST:PORT", endpoint)

@@ -6,6 +6,7 @@ import (
 	"context"
 	"errors"
 	"os"
+	"strings"
 	"sync"
 	"testing"
 	"time"
@@ -122,4 +123,16 @@ func TestDeadline(t *testing.T) {
 	defer cancel()
 	_, err := client.Put(ctx, &pb.PutRequest{Key: key})
 	wantError(t, err, context.DeadlineExceeded)
+}
+
+func TestALoginWithoutEffectIsRefused(t *testing.T) {
+	for i, config := range []kvnode.Config{
+		{Endpoints: []string{"tcp://a:1"}, Password: "s3cret"},
+		{Endpoints: []string{"tcp://ann:s3cret@a:1"}},
+		{Endpoints: []string{"tcp://a:1", "https://ann:s3cret@a:1"}},
+	} {
+		if _, err := kvnode.New(config); err == nil || strings.Contains(err.Error(), "s3cret") {
+			t.Errorf("config %d: %v", i, err)
+		}
+	}
 }

@@ -9,6 +9,8 @@ from __future__ import annotations
 import re
 from typing import NamedTuple
 
+from kvnode.base.log_text import hide_passwords
+
 _TRANSIENT_STATUS = re.compile(r"408|429|5(?!01)..")
 _SETUP_FAULTS = {
     "169.254.169.254": "there are no credentials, and the cloud's metadata service gave none; set "
@@ -17,6 +19,7 @@ _SETUP_FAULTS = {
                      "the CA's certificate",
     "NotValidForName": "the server's certificate is for another host name",
     "InvalidContentType": "the server does not speak TLS; check AWS_ENDPOINT_URL",
+    "BadScheme": "AWS_ENDPOINT_URL needs https://, or http:// unless AWS_ALLOW_HTTP is false",
     "BareRedirect": "the bucket is in another region; set AWS_REGION",
 }
 _NETWORK_FAULTS = {
@@ -33,7 +36,7 @@ class Cause(NamedTuple):
 
 
 def cause_of(error: Exception) -> Cause:
-    summary, _, details = (" ".join(part.split()) for part in str(error).partition("Debug source:"))
+    summary, _, details = hide_passwords(" ".join(str(error).split())).partition(" Debug source:")
     if status := re.search(r"status code: (\d+)[\w ]*", summary):
         reasons = re.findall(r"<(?:Code|Message)>([^<]{1,300})", summary)
         return Cause(": ".join([f"the server answered with {status[0]}", *reasons]),

@@ -24,6 +24,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar
 from kvnode.backup.bucket_errors import cause_of
 from kvnode.base.atomic_file import atomic_file
 from kvnode.base.errors import ArgumentError, DiskError
+from kvnode.base.log_text import hide_passwords
 from kvnode.base.safe_paths import locate, remove_file
 
 if TYPE_CHECKING:
@@ -51,6 +52,9 @@ class Listing(NamedTuple):
 
 def open_storage(place: str, warn: _Warn = _log.warning) -> Storage:
     """Opens a path, or a URL such as s3://bucket/folder. Errors: CallerError."""
+    if hide_passwords(place) != place:
+        raise ArgumentError("the archive's URL can't contain a password; set AWS_ACCESS_KEY_ID and "
+                            "AWS_SECRET_ACCESS_KEY")
     if "://" in place:
         return Bucket(place, warn)
     if not place:
@@ -171,8 +175,9 @@ def _connect(url: str, stall_seconds: float) -> ObjectStore:
     from obstore.store import S3Store, from_url
 
     options: dict[str, Any] = {
-        # Plain HTTP is only used if the environment sets such an endpoint.
-        "client_options": {"allow_http": True, "timeout": timedelta(days=1),
+        # Plain HTTP is only used if the environment sets such an endpoint, and doesn't forbid it.
+        "client_options": {"allow_http": os.getenv("AWS_ALLOW_HTTP") or True,
+                           "timeout": timedelta(days=1),
                            "read_timeout": timedelta(seconds=stall_seconds)},
         # obstore repeats requests in silence, so it may do that only after brief failures.
         "retry_config": {"retry_timeout": timedelta(seconds=STALL_SECONDS * 0.8)},

@@ -240,7 +240,7 @@ def _target(args: Args, name: str = "", where: str = "") -> Target:
     urls = session.urls(args, where)
     return Target(
         name or "".join(urls[:1]).partition("://")[2].rpartition("@")[2], urls,
-        session.command_timeout(args, TIMEOUT_SECONDS), session.credentials(args),
+        session.command_timeout(args, TIMEOUT_SECONDS), session.credentials_for(args, urls),
         *session.login(args), session.flag(args, "auth_jwt_token", ""))
 
 

@@ -8,6 +8,7 @@ from __future__ import annotations
 import os
 
 from kvnode.base.atomic_file import PART, atomic_file
+from kvnode.base.log_text import hide_passwords
 from kvnode.base.safe_paths import locate, remove_file
 from kvnode.cli.fault import EXIT_ARGS, Fault
 from kvnode.cli.flags import Args, command, positional
@@ -62,7 +63,7 @@ def show(args: Args) -> None:
     if not name:
         raise Fault("no context is in use", EXIT_ARGS, "`kvnode context use NAME`")
     for key, value in read_context(name).items():
-        shown = "***" if key in ("password", "auth_jwt_token") else value
+        shown = "***" if key in ("password", "auth_jwt_token") else hide_passwords(value)
         if key == "user" and ":" in value:
             shown = value.partition(":")[0] + ":***"
         write_line(f"--{key.replace('_', '-')}={shown}")

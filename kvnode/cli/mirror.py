@@ -55,7 +55,10 @@ def make_mirror(args: Args) -> None:
     refuse_both(args, "dest-prefix", "no-dest-prefix")
     # Each --dest-NAME flag replaces --NAME for the destination.
     dest = {name[5:]: value for name, value in vars(args).items() if name.startswith("dest_")}
-    there = Args(**vars(args) | dest | {"endpoints": destination, "auth_jwt_token": ""})
+    dest.update(endpoints=destination, discovery_srv="", auth_jwt_token="")
+    if not destination.startswith("tcp://"):    # otherwise both sides use the same CURVE keys
+        dest.update(curve_key="", curve_server_key="")
+    there = Args(**vars(args) | dest)
     old = os.fsencode(args.prefix)
     new = b"" if args.no_dest_prefix else os.fsencode(args.dest_prefix) or old
     with connect(args) as source, connect(there) as target:

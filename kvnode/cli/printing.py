@@ -5,6 +5,8 @@ from __future__ import annotations
 import os
 import sys
 
+from kvnode.base.log_text import hide_passwords
+
 
 def write_line(line: str | bytes) -> None:
     """Prints a line. Bytes that are not valid text, as in binary keys, are written unchanged."""
@@ -14,7 +16,7 @@ def write_line(line: str | bytes) -> None:
 def report(text: str, hint: str = "") -> None:
     """Prints a message and an optional hint to standard error, after all pending output."""
     sys.stdout.flush()
-    sys.stderr.write(f"{text}\nHint: {hint}\n" if hint else f"{text}\n")
+    sys.stderr.write(hide_passwords(f"{text}\nHint: {hint}\n" if hint else f"{text}\n"))
 
 
 def duration(seconds: float) -> str:

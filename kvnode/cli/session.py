@@ -118,14 +118,18 @@ def command_timeout(args: Args, default: float) -> float:
 def endpoints(args: Args) -> list[str]:
     """Returns --endpoints as they were typed, or the endpoints found through --discovery-srv.
 
-    Errors: Fault if there are none.
+    Errors: Fault if there are none, or if one contains a password.
     """
-    if domain := flag(args, "discovery_srv"):
-        from kvnode.client.endpoints import discover
+    from kvnode.client.endpoints import discover, refuse_logins
 
+    if domain := flag(args, "discovery_srv"):
         return discover(domain, flag(args, "discovery_srv_name", ""),
-                        insecure=_is_on(args, "insecure_discovery", True))
+                        insecure=_is_on(args, "insecure_discovery", True) and not _wants_tls(args))
     text = flag(args, "endpoints", DEFAULT_ENDPOINT)
+    try:
+        refuse_logins([text])
+    except CallerError as error:
+        raise Fault(str(error), EXIT_ARGS) from None
     if found := [url.strip() for url in text.split(",") if url.strip()]:
         return found
     raise Fault("no endpoint given", EXIT_ARGS, f"give one such as {DEFAULT_ENDPOINT}")
@@ -157,10 +161,41 @@ def credentials(args: Args) -> Credentials:
     return Credentials(**files, insecure=_is_on(args, "insecure_skip_tls_verify"))
 
 
+def credentials_for(args: Args, urls: list[str]) -> Credentials:
+    """Returns the settings for these endpoints. Errors: Fault if one can't take effect.
+
+    Variables and contexts may hold settings for both TLS and CURVE. If one of them encrypts the
+    connection, their settings for the other are left out.
+    """
+    from kvnode.client.credentials import CURVE_FIELDS, TLS_FIELDS
+
+    given = credentials(args)
+    schemes = sorted({url.partition("://")[0].strip() for url in urls})
+    if all(map(given.encrypts, schemes)):
+        other = TLS_FIELDS if "tcp" in schemes else CURVE_FIELDS
+        typed = vars(args) | {"insecure": args.insecure_skip_tls_verify}
+        given = given._replace(
+            **{name: given._field_defaults[name] for name in other if typed[name] is None})
+    elif not _is_on(args, "insecure_transport", True):
+        raise Fault("insecure-transport=false has no effect on an endpoint without encryption",
+                    EXIT_ARGS, "use https://, or tcp:// with --curve-key")
+    try:
+        for scheme in schemes:
+            given.require_effect(scheme)
+    except CallerError as error:
+        raise Fault(str(error), EXIT_ARGS, "it comes from a flag, a KVNODE_* or ETCDCTL_* "
+                    "variable, or the context. An empty flag, such as --cacert=, turns it off"
+                    ) from None
+    return given
+
+
+def _wants_tls(args: Args) -> bool:
+    return credentials(args).imply_tls or not _is_on(args, "insecure_transport", True)
+
+
 def urls(args: Args, only: str = "") -> list[str]:
     """Returns all endpoints, or those in `only`, each with a scheme."""
-    tls = credentials(args).imply_tls or not _is_on(args, "insecure_transport", True)
-    scheme = "https://" if tls else "http://"
+    scheme = "https://" if _wants_tls(args) else "http://"
     return [url if "://" in url else scheme + url
             for url in (only.split(",") if only else endpoints(args))]
 
@@ -176,11 +211,13 @@ def connect_with(
     make: Callable[..., T], args: Args, only: str = "", timeout: float = COMMAND_SECONDS
 ) -> T:
     """Like `connect`. `make` is the class of the client."""
+    where = urls(args, only)
+    keys = credentials_for(args, where)
     user, password = login(args)
     try:
         return make(
-            urls(args, only), command_timeout(args, timeout), name="kvnode-cli",
-            credentials=credentials(args), token=flag(args, "auth_jwt_token", ""), user=user,
+            where, command_timeout(args, timeout), name="kvnode-cli",
+            credentials=keys, token=flag(args, "auth_jwt_token", ""), user=user,
             password=password,
         )
     except CallerError as error:

@@ -69,14 +69,16 @@ class AsyncClient(Operations):
         session: for tcp:// only. False sends each write at most once, as over http://.
         name: for tcp:// only. The name of this client in the node's log.
 
-        Errors: CallerError if an endpoint or a CURVE key is not usable.
+        Errors: CallerError if an endpoint or a CURVE key is not usable, or if a security setting
+        can't take effect, such as a CA for tcp://.
         """
         self.endpoints = parse_endpoints(endpoints)
         self._timeout = timeout
         self._login = Login(user, password, token)
         self._credentials = credentials or Credentials()
-        if self.endpoints[0].scheme == "tcp":
-            self._credentials.curve_keys()      # reports a bad key early
+        for endpoint in self.endpoints:
+            self._credentials.require_effect(endpoint.scheme)
+        self._credentials.curve_keys()      # reports a bad key early
         self._session = session
         self._name = name
         self._own_link: Link | None = None

@@ -15,10 +15,14 @@ if TYPE_CHECKING:
     from ssl import SSLContext
 
 Token = Callable[[], str | Awaitable[str]]
+TLS_FIELDS = "cacert", "cert", "key", "insecure"
+CURVE_FIELDS = "curve_key", "curve_server_key"
 
 
 class Credentials(NamedTuple):
     """Certificates and keys. Leave out the fields that you don't need.
+
+    A client refuses a field that has no effect on one of its endpoints.
 
     cacert, cert, key: paths of PEM files for https:// endpoints. Without cacert, the system's
         certificate authorities are trusted.
@@ -47,7 +51,30 @@ class Credentials(NamedTuple):
     @property
     def imply_tls(self) -> bool:
         """Whether a field is set that only applies to https:// endpoints."""
-        return bool(self.cacert or self.cert or self.key or self.insecure)
+        return any(getattr(self, name) for name in TLS_FIELDS)
+
+    def encrypts(self, scheme: str) -> bool:
+        """Whether a connection to an endpoint with this scheme is encrypted."""
+        return scheme == "https" or (scheme == "tcp" and bool(self.curve_key))
+
+    def unused(self, scheme: str) -> dict[str, str]:
+        """Returns the fields that are set but have no effect with this scheme, and why."""
+        reasons = {}
+        if scheme != "https":
+            reasons |= dict.fromkeys(TLS_FIELDS, "it needs https://")
+        elif self.insecure:
+            reasons["cacert"] = "the check of certificates is switched off"
+        if scheme != "tcp":
+            reasons |= dict.fromkeys(CURVE_FIELDS, "it needs tcp://")
+        elif not self.curve_key:
+            reasons["curve_server_key"] = "it needs your own key as curve_key (--curve-key)"
+        return {name: why for name, why in reasons.items() if getattr(self, name)}
+
+    def require_effect(self, scheme: str) -> None:
+        """Raises CallerError if a field has no effect on endpoints with this scheme."""
+        for name, why in self.unused(scheme).items():
+            risk = "" if self.encrypts(scheme) else ". The connection would not be encrypted"
+            raise CallerError(f"the setting {name} has no effect on {scheme}://: {why}{risk}")
 
     def curve_keys(self) -> tuple[str, str] | None:
         """Returns the client's secret key and the server's key, if any. Errors: CallerError."""
@@ -107,6 +134,10 @@ class Login:
     """The source of a client's token: a user and password, a function, or a fixed token."""
 
     def __init__(self, user: str = "", password: str = "", token: str | Token = "") -> None:
+        if password and not user:
+            raise CallerError("a password has no effect without a user (--user)")
+        if user and token:
+            raise CallerError("a token has no effect together with a user: give only one of them")
         self.user = user
         self.password = password
         self.token = token if callable(token) else token.strip()    # a file adds a newline

@@ -36,9 +36,7 @@ class Endpoint(NamedTuple):
 def parse_endpoints(endpoints: str | Sequence[str]) -> list[Endpoint]:
     """Parses a list of URLs, or a string of comma-separated URLs. Errors: CallerError."""
     texts = endpoints.split(",") if isinstance(endpoints, str) else list(endpoints)
-    if any("@" in text for text in texts):
-        raise CallerError("an endpoint can't contain a user or a password: pass them as `user` and "
-                          "`password` (--user NAME:PASSWORD)")
+    refuse_logins(texts)
     found = [_parse(text.strip()) for text in texts if text.strip()]
     if not found:
         raise CallerError(
@@ -46,6 +44,13 @@ def parse_endpoints(endpoints: str | Sequence[str]) -> list[Endpoint]:
     if len({one.scheme == "tcp" for one in found}) > 1:
         raise CallerError("endpoints of one client must speak one protocol: all tcp://, or none")
     return found
+
+
+def refuse_logins(urls: Sequence[str]) -> None:
+    """Raises CallerError if a URL contains a login. The message does not show it."""
+    if any("@" in url for url in urls):
+        raise CallerError("an endpoint can't contain a user or a password: pass them as `user` and "
+                          "`password` (--user NAME:PASSWORD)")
 
 
 def _parse(text: str) -> Endpoint:

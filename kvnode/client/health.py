@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 import asyncio
+import re
 from collections.abc import Awaitable, Callable
 from functools import partial
 from inspect import iscoroutinefunction
 from typing import Any
 
+from kvnode.base.log_text import hide_passwords
 from kvnode.client.shell import CommandError, run_check
 from kvnode.client.threads import in_thread
 
@@ -21,6 +23,8 @@ class HealthCheck:
         if isinstance(check, str) and not check.strip():
             raise ValueError("the check is empty, so it would always pass")
         is_url = isinstance(check, str) and check.lower().startswith(("http://", "https://"))
+        if is_url:
+            _check_url(str(check))
         self._check = partial(_get, str(check), seconds) if is_url else check
         self._seconds = seconds
         self._thread: asyncio.Future[Any] | None = None
@@ -40,7 +44,7 @@ class HealthCheck:
         except TimeoutError:
             return f"the check did not end within {self._seconds:g} s"
         except Exception as error:
-            return f"the check failed: {str(error) or type(error).__name__}"
+            return f"the check failed: {hide_passwords(str(error)) or type(error).__name__}"
 
     async def _call(self, function: Probe) -> object:
         if iscoroutinefunction(function):
@@ -51,6 +55,13 @@ class HealthCheck:
         self._thread.add_done_callback(lambda done: done.cancelled() or done.exception())
         await asyncio.wait([self._thread])
         return self._thread.result()
+
+
+def _check_url(url: str) -> None:
+    """Refuses what urllib would quote in an error at each check. A URL may hold a secret."""
+    if not re.fullmatch(r"\w+://(\[[^]@/]+\]|[^:@/?#\s]+)(:\d*)?([/?#]\S*)?", url.rstrip()):
+        raise ValueError("the check's URL must be http(s)://HOST[:PORT]/PATH, without a login or "
+                         "spaces; to log in, use a command such as `curl -fsS --netrc URL`")
 
 
 def _get(url: str, seconds: float) -> bool:

@@ -15,6 +15,7 @@ from contextlib import suppress
 from subprocess import DEVNULL
 
 from kvnode.base.errors import CallerError
+from kvnode.base.log_text import hide_passwords
 
 OUTPUT_BYTES_MAX = 2000
 """An error quotes this much of the end of a check's output."""
@@ -39,7 +40,7 @@ async def run_check(command: str, seconds: float) -> None:
         await _run(command, seconds, writer, keep_children=False)
     except CommandError as error:
         read()
-        said = output.decode(errors="replace").strip()
+        said = hide_passwords(output.decode(errors="replace").strip())
         raise CommandError(f"{error}: {said}" if said else str(error)) from None
     finally:
         loop.remove_reader(reader)

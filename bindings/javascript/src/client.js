@@ -26,6 +26,9 @@ export class Client {
     if (!Array.isArray(endpoints) || endpoints.length === 0 || !endpoints.every(isNative)) {
       throw new TypeError("endpoints must be a list such as ['tcp://127.0.0.1:2382']");
     }
+    if (endpoints.some(endpoint => endpoint.includes('@'))) {
+      throw new TypeError("an endpoint can't contain a login; use the options user and password");
+    }
     if (curve !== undefined) {
       entriesOf('curve', curve, CURVE_KEYS);
       // With a missing key, libzmq might not encrypt. No message may show a secret.
@@ -34,6 +37,7 @@ export class Client {
       }
     }
     if (typeof password !== 'string') throw new TypeError('password must be a string');
+    if (password && !user) throw new TypeError('password has no effect without user');
     this.#timeout = asTimeout(timeout);
     this.#link = new Link([...endpoints], { user: asString('user', user), password }, curve);
   }

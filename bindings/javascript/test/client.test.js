@@ -62,6 +62,8 @@ testClient('wrong arguments', async (client, key) => {
     () => client.request('RANGE', { key }, 'soon'),
     () => client.request('constructor', {}),
     async () => new Client([endpoint], { passwort: 'x' }),
+    async () => new Client([endpoint], { password: 'x' }),
+    async () => new Client(['tcp://ann:x@127.0.0.1:1']),
     async () => new Client([endpoint], { timeout: '5s' }),
     async () => new Client([endpoint], { curve: { curveSecretKey: 'k'.repeat(40) } }),
   ];

@@ -90,6 +90,7 @@ def test_slow_transfers_are_not_cut_off(minio: Minio, monkeypatch: pytest.Monkey
     ("AWS_REGION", "us-east-1", "NoSuchBucket: The specified bucket does not exist"),
     ("AWS_SECRET_ACCESS_KEY", "wrong", "403 Forbidden: SignatureDoesNotMatch"),
     ("AWS_ENDPOINT_URL", "https://{}", "does not speak TLS"),
+    ("AWS_ALLOW_HTTP", "false", "needs https://"),
 ])
 def test_a_wrong_setting_is_named(
     link: Link, monkeypatch: pytest.MonkeyPatch, name: str, value: str, cause: str

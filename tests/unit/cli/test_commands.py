@@ -441,7 +441,8 @@ def test_contexts(bare: Run, node: Node, monkeypatch: pytest.MonkeyPatch, tmp_pa
          "--password=secret")
     bare("context", "save", "away", "--endpoints", "tcp://127.0.0.1:1", "--command-timeout=100ms")
     assert ok(bare("context", "list")) == b"  away\n  here\n"
-    assert ok(bare("--context", "here", "put", "a", "1")) == b"OK\n"
+    assert bare("--context", "here", "put", "a", "1", "--password=").status == 128
+    assert ok(bare("--context", "here", "put", "a", "1", "--cacert=", "--password=")) == b"OK\n"
     assert bare("context", "use", "away").status == 0
     assert bare("get", "a").status == 1
     assert ok(bare("get", "a", "--endpoints", node.endpoint, "--command-timeout=60s")) == b"a\n1\n"
