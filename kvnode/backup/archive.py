@@ -33,7 +33,7 @@ from dataclasses import asdict, dataclass, fields, replace
 from typing import BinaryIO
 
 from kvnode.backup.encryption import AgeKeys
-from kvnode.backup.packing import SUFFIX, PackedFiles, is_encrypted
+from kvnode.backup.packing import SUFFIX, PackedFiles, check_sum, is_encrypted
 from kvnode.backup.storage import Storage
 from kvnode.base.errors import CallerError, CorruptionError, require_format
 from kvnode.base.limits import MIB
@@ -209,7 +209,7 @@ class Archive:
         else:
             for part in backup.parts:
                 with _must_exist(path := f"{backup.name}/{part}"):
-                    self.files.check(path)
+                    check_sum(path, self.storage.read(path))
             complete = len(backup.parts) == -(-backup.bytes // PART_BYTES)
         if not complete:
             raise CorruptionError("the backup's size does not match its manifest", backup.name)

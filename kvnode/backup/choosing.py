@@ -8,16 +8,17 @@ Invariants:
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, field
 
 from kvnode.backup.archive import Archive, Backup
-from kvnode.backup.changes import Changes, cluster_of, number_of
+from kvnode.backup.changes import Changes, cluster_of, last_file, list_timelines, number_of
 from kvnode.backup.expiries import expired_names
-from kvnode.backup.job import scratch, source_of
+from kvnode.backup.job import source_of
 from kvnode.backup.periods import Period, Timeline, load_timelines, period_with, time_text
 from kvnode.backup.reading import SEE_LIST, NotArchivedError
 from kvnode.base.errors import CorruptionError
+from kvnode.base.folders import scratch
 from kvnode.etcd_snapshot.source import Source
 
 _OLDER_USERS = "The keys are exact, but users and roles may be older"
@@ -35,7 +36,10 @@ class RestorePoint:
     warnings: list[str] = field(default_factory=list)
     """What the user should know about this choice. `download` may add to it."""
 
-    def download(self, archive: Archive, destination: str) -> Source:
+    def download(
+        self, archive: Archive, destination: str,
+        progress: Callable[[str, int, int], None] = lambda stage, done, total: None,
+    ) -> Source:
         """Opens a local copy of `snapshot`. If that is damaged, an older one takes its place.
 
         Errors: those of `Archive.read`.
@@ -43,7 +47,10 @@ class RestorePoint:
         while True:
             try:
                 with scratch(destination) as file:
-                    file.writelines(archive.read(self.snapshot))
+                    progress("downloading", 0, self.snapshot.bytes)
+                    for part in archive.read(self.snapshot):
+                        file.write(part)
+                        progress("downloading", file.tell(), self.snapshot.bytes)
                     return source_of(file)
             except CorruptionError as error:
                 if not self.older:
@@ -58,7 +65,14 @@ class RestorePoint:
             yield from self.period.reader.read(self.snapshot.revision + 1, self.revision)
 
 
-def point_in(period: Period, revision: int, time_ms: int | None = None) -> RestorePoint:
+def highest_revision(archive: Archive) -> int:
+    """Returns the highest revision of all backups and timelines, even if it can't be restored."""
+    tails = (last_file(archive.storage, one) for one in list_timelines(archive.storage))
+    return max([0, *(one.revision for one in archive.backups()),
+                *(tail.last for tail in tails if tail)])
+
+
+def _point_in(period: Period, revision: int, time_ms: int | None = None) -> RestorePoint:
     """Returns how to restore a revision of a period, with the users that it had at a time."""
     usable = [one for one in period.snapshots if one.revision <= revision]
     # A change of users makes no revision. So several snapshots may have the wanted one.
@@ -122,7 +136,7 @@ def _at_time(timelines: list[Timeline], time_ms: int) -> RestorePoint:
     revision = period.revision_at(time_ms)
     if revision < period.first:
         raise NotArchivedError(f"backup {period.snapshots[0].name} is later than {when}")
-    point = point_in(period, revision, time_ms)
+    point = _point_in(period, revision, time_ms)
     point.warnings += [_passed_over(one, timeline, "also covers that time")
                        for one in covering if one is not timeline]
     return point
@@ -147,7 +161,7 @@ def _why_not(timelines: list[Timeline], time_ms: int) -> str:
 def _at_revision(timelines: list[Timeline], backups: list[Backup], revision: int) -> RestorePoint:
     periods = [period for one in timelines for period in one.periods]
     if any(one.first <= revision <= one.last for one in periods):
-        return point_in(period_with(periods, revision), revision)
+        return _point_in(period_with(periods, revision), revision)
     # A snapshot also has the history that the cluster had not compacted.
     holding = [one for one in backups if one.compacted <= revision <= one.revision]
     if not holding:
@@ -176,7 +190,7 @@ def _newest(timelines: list[Timeline], plain: list[Backup]) -> RestorePoint:
     elif plain and plain[-1].revision > timeline.last:
         raise _ask("several backups could be the newest", [plain[-1], timeline])
     period = _last_period(timeline, timelines)
-    point = point_in(period, period.last)
+    point = _point_in(period, period.last)
     point.warnings += [_passed_over(one, timeline, "has later times") for one in timelines
                        if one is not timeline and one.tail and one.tail.end_ms > period.end_ms]
     return point

@@ -68,4 +68,4 @@ def open_archive(args: Args) -> Archive:
                        identities.split(",") if identities else ())
     except CallerError as error:
         raise Fault(str(error), EXIT_ARGS) from None
-    return Archive(open_storage(args.archive), keys)
+    return Archive(open_storage(args.archive, report), keys)
