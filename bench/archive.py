@@ -1,7 +1,7 @@
 """Measures the archiver and its restore, with one member and an archive in a local folder.
 
 `python -m bench.archive [CASE]` prints the figures, and fails if one is outside its bound. Each
-case takes less than two minutes. bench/archive_history.py measures reading the archive.
+case takes less than two minutes. bench/archive_history.py and archive_month.py measure reading.
 """
 
 from __future__ import annotations

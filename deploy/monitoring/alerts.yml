@@ -208,6 +208,13 @@ groups:
             The archive of {{ $labels.job }} lacks the last {{ $value | humanizeDuration }}.
           runbook_url: docs/operations.md#the-archive-lags
 
+      - alert: KvnodeArchiveLostFiles
+        expr: increase(kvnode_archive_losses_total[1h]) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "Files have disappeared from the archive of {{ $labels.job }}."
+          runbook_url: docs/operations.md#the-archive-lags
+
       - alert: KvnodeArchiverDown
         expr: |-
           (count without (instance, pod) (kvnode_archive_lag_seconds) or 0 *

@@ -218,7 +218,7 @@ class Archiver:
             self._capture.archived = runs[-1].last
         if not any(run.continues(since) and run.last >= stored for run in runs):
             return False
-        self._checked = max(since, stored)
+        self._checked = max(since, stored - 1)      # The next check must find that file again.
         return await in_thread(partial(self._archive.has, snapshot))
 
     async def _maybe_take_snapshot(self, client: Client) -> None:

@@ -12,7 +12,7 @@ from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, field
 
 from kvnode.backup.archive import Archive, Backup
-from kvnode.backup.changes import Changes, cluster_of, last_file, list_timelines, number_of
+from kvnode.backup.changes import Changes, last_file, list_timelines, number_of
 from kvnode.backup.expiries import expired_names
 from kvnode.backup.job import source_of
 from kvnode.backup.periods import Period, Timeline, load_timelines, period_with, time_text
@@ -181,14 +181,14 @@ def _newest(timelines: list[Timeline], plain: list[Backup]) -> RestorePoint:
     if not timelines:
         return _newest_plain(plain)
     timeline = _newest_timeline(timelines, "several timelines could be the newest")
-    newest_number = max((one.number for one in timeline.snapshots), default=0)
-    if later := [one for one in plain if one.number >= newest_number]:
-        if later[-1].revision > timeline.last:
-            return _newest_plain(later)
-        if later[-1].cluster != cluster_of(timeline.name):
-            raise _ask("there are backups of several clusters", [timeline, later[-1]])
-    elif plain and plain[-1].revision > timeline.last:
-        raise _ask("several backups could be the newest", [plain[-1], timeline])
+    if plain and timeline.snapshots:
+        backup, snapshot = plain[-1], timeline.snapshots[-1]
+        is_later, is_higher = backup.number >= snapshot.number, backup.revision > timeline.last
+        if is_later and is_higher:
+            return _newest_plain([one for one in plain if one.number >= snapshot.number])
+        fits_in = backup.cluster == snapshot.cluster and backup.revision >= snapshot.revision
+        if is_higher or (is_later and not fits_in):
+            raise _ask("several backups could be the newest", [timeline, backup])
     period = _last_period(timeline, timelines)
     point = _point_in(period, period.last)
     point.warnings += [_passed_over(one, timeline, "has later times") for one in timelines
@@ -199,6 +199,7 @@ def _newest(timelines: list[Timeline], plain: list[Backup]) -> RestorePoint:
 def _newest_timeline(timelines: list[Timeline], doubt: str) -> Timeline:
     *others, newest = timelines
     for other in others:
+        # Equal revisions leave the number to decide: an idle cluster may begin a new timeline.
         if number_of(other.name) == number_of(newest.name) or other.last > newest.last:
             raise _ask(doubt, timelines)
     return newest

@@ -15,7 +15,7 @@ from __future__ import annotations
 import logging
 import os
 from collections.abc import Callable, Iterable, Iterator
-from contextlib import suppress
+from contextlib import contextmanager, suppress
 from datetime import timedelta
 from functools import cache, partial
 from itertools import chain
@@ -26,7 +26,7 @@ from kvnode.backup.bucket_errors import cause_of
 from kvnode.base.atomic_file import atomic_file
 from kvnode.base.errors import ArgumentError, DiskError
 from kvnode.base.log_text import hide_passwords
-from kvnode.base.safe_paths import locate, remove_file
+from kvnode.base.safe_paths import Location, locate
 
 if TYPE_CHECKING:
     from obstore.store import ObjectStore
@@ -65,19 +65,31 @@ def open_storage(place: str, warn: _Warn = _log.warning) -> Storage:
 
 
 class Folder:
-    """A local folder."""
+    """A local folder.
+
+    The name of a file is never parsed by pathlib. That interns it, and Python 3.12 keeps interned
+    strings for ever. An archiver has a new name every second.
+    """
 
     def __init__(self, path: str) -> None:
         self.place = path
         self.root = Path(path)
 
+    @contextmanager
+    def _locate(self, name: str, make_folders: bool = False) -> Iterator[Location]:
+        folder, _, file = name.rpartition("/")
+        any_file = self.root / folder / "*"
+        with locate(any_file, follow_last=False, make_folders=make_folders) as found:
+            yield found.beside(file)
+
     def write(self, name: str, data: bytes) -> None:
-        with (locate(self.root / name, follow_last=False, make_folders=True) as found,
+        with (self._locate(name, make_folders=True) as found,
               atomic_file(found, shared=True) as file):
             file.write(data)
 
     def read(self, name: str) -> bytes:
-        return (self.root / name).read_bytes()
+        with open(f"{self.root}/{name}", "rb") as file:
+            return file.read()
 
     def copy(self, name: str, new: str) -> None:
         self.write(new, self.read(name))
@@ -85,10 +97,12 @@ class Folder:
     def remove(self, names: Iterable[str]) -> None:
         """Removes files, ignoring missing ones."""
         for name in names:
-            remove_file(self.root / name)
+            with suppress(FileNotFoundError), self._locate(name) as found:
+                os.unlink(found.name, dir_fd=found.folder)
             with suppress(OSError):      # a folder is not empty yet
-                for folder in Path(name).parents[:-1]:
-                    with locate(self.root / folder, follow_last=False) as found:
+                folder = name
+                while folder := os.path.dirname(folder):
+                    with self._locate(folder) as found:
                         os.rmdir(found.name, dir_fd=found.folder)
 
     def listing(self, folder: str = "") -> Listing:

@@ -218,19 +218,18 @@ def _period_rows(periods: list[Period]) -> Iterator[_Row]:
         return row, f"{kind:6}  {start} to {end}  {text}"
 
     covered_ms = 0
-    for one in periods:
+    eras = [(era, one) for one in periods for era in one.eras]
+    for era, one in sorted(eras, key=lambda pair: pair[0].start_ms):
+        if 0 < covered_ms < era.start_ms:
+            yield span("gap", covered_ms, era.start_ms, "can't be restored")
+        covered_ms = max(covered_ms, era.end_ms)
+        first, last = one.first if era is one.eras[0] else era.files[0].first, era.files[-1].last
         damage = f"; damaged: {missing_files(one)}" if one.resumes else ""
-        for era in one.eras:
-            if 0 < covered_ms < era.start_ms and not any(
-                    other.covers(covered_ms + 1) for other in periods):
-                yield span("gap", covered_ms, era.start_ms, "can't be restored")
-            covered_ms = era.end_ms
-            first = one.first if era is one.eras[0] else era.files[0].first
-            last = era.files[-1].last
-            yield span("period", era.start_ms, era.end_ms,
-                       f"revisions {first} to {last}, timeline {one.timeline}{damage}",
-                       timeline=one.timeline, cluster=one.cluster, first=first, last=last,
-                       damaged=bool(damage))
+        yield span("period", era.start_ms, era.end_ms,
+                   f"revisions {first} to {last}, timeline {one.timeline}{damage}",
+                   timeline=one.timeline, cluster=one.cluster, first=first, last=last,
+                   damaged=bool(damage))
+    for one in periods:
         for start_ms, end_ms in one.twice:
             yield span("twice", start_ms, end_ms, "can be restored only by revision")
 

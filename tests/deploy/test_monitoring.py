@@ -122,6 +122,8 @@ def test_each_alert_links_to_its_section() -> None:
     ("KvnodeBackupOverdue", {"kvnode_backup_age_seconds": "0+60x1800"}, ["25h"], "27h"),
     ("KvnodeArchiveLags", {"kvnode_archive_lag_seconds": "2x60 2+60x20 2x60"}, ["50m", "90m"],
      "70m"),
+    ("KvnodeArchiveLostFiles", {"kvnode_archive_losses_total": "0x60 1x100"}, ["50m", "150m"],
+     "70m"),
     ("KvnodeArchiverDown", {"kvnode_archive_lag_seconds": "_x30 2x30 _x30 2x30"},
      ["25m", "55m", "100m"], "80m"),
     ("KvnodeClockSkew", {"kvnode_peer_clock_skew_seconds": "0.2x60 30x10 0x60"}, ["50m", "80m"],

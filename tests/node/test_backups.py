@@ -169,6 +169,6 @@ def test_an_encrypted_archive_in_s3_restores_and_rolls_back_but_shows_nothing(
     with Node(tmp_path / "restored") as node, Client(node.endpoint, timeout=60) as client:
         assert [kv.key for kv in client.range("", prefix=True).kvs] == shop
     names = [row["path"] for page in archive.storage.store.list() for row in page]
-    assert {name.rpartition(".")[2] for name in names} == {"age", "json"}
+    assert {name.rpartition(".")[2] for name in names} - {"merged"} == {"age", "json"}
     for name in names:
         assert not re.search(rb"secret|shop|127\.0\.0", name.encode() + archive.storage.read(name))

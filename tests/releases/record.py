@@ -25,6 +25,7 @@ from google.protobuf.message_factory import GetMessageClass
 import kvnode
 from kvnode.api.service import RPCS
 from kvnode.backup.archive import Archive
+from kvnode.backup.merging import merge, remove_merged
 from kvnode.backup.storage import Folder
 from kvnode.base.codes import Kind
 from kvnode.base.protocol import BODIES, Body, Opcode
@@ -300,7 +301,9 @@ def fill(files: Path, lines: list[str]) -> tuple[dict[str, Any], int]:
         with ArchiverProcess(files / "archive", url, login, f"--encrypt-to={key.to_public()}"):
             wait_archived(archive, client)
             session = write("logged")
-            wait_archived(archive, client)
+            timeline = wait_archived(archive, client).timeline
+        merge(archive.storage, timeline, 0, print)
+        remove_merged(archive.storage, timeline)
         assert run(["backup", f"--endpoints={url}", login, f"--archive={files / 'backup'}"]) == 0
         time_ms = client.get("flushed/once", stamps=True).stamp.time_ms
         expected = {"resent": list(play(node, resent, lines)),

@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from kvnode.backup import changes
+from kvnode.backup import changes, merging
 from kvnode.backup.archive import Archive
 from kvnode.backup.storage import Folder
 from kvnode.base.errors import KvnodeError
@@ -40,9 +40,15 @@ def test_a_change_file(step: int, tmp_path: Path, monkeypatch: pytest.MonkeyPatc
     archive = Archive(Folder(str(tmp_path)))
     with monkeypatch.context() as patch:
         patch.setattr(changes, "FORMAT", changes.FORMAT + step)
-        file = changes.write_changes(archive, changes.ChangeFile("h", "t", 2, 1, 0, 0, 0), b"", {})
+        file = changes.write_changes(archive, changes.ChangeFile("h", 2, 1, 0, 0, 0), b"", {})
     with refused(changes.FORMAT + step, changes.FORMAT):
-        changes.read_changes(archive, file)
+        changes.decode_changes(archive, file, archive.storage.read(file.name))
+
+
+def test_a_merged_file(step: int) -> None:
+    title = b"kvnode merged changes %d\n\n" % (changes.FORMAT + step)
+    with refused(changes.FORMAT + step, changes.FORMAT):
+        merging.decode_merged(changes.ChangeFile("h", 1, 1, 0, 0, 0), title)
 
 
 def test_the_messages_of_raft(step: int) -> None:

@@ -13,7 +13,7 @@ from typing import Any, Self
 import pytest
 
 from kvnode._core.storage.lmdb_store import LmdbStore
-from kvnode.backup import archiver, capture
+from kvnode.backup import archiver, capture, clocks
 from kvnode.backup.archive import Archive
 from kvnode.backup.choosing import choose
 from kvnode.backup.periods import Period, list_periods
@@ -33,8 +33,8 @@ Row = tuple[bytes, bytes, int, int, int, int]
 def hurry(monkeypatch: pytest.MonkeyPatch) -> None:
     """Makes the archivers in this process tick quickly."""
     monkeypatch.setattr(capture, "TICK_SECONDS", 0.05)
-    monkeypatch.setattr(capture, "EMPTY_FILE_MS", 100)
-    monkeypatch.setattr(archiver, "USERS_SECONDS", 0.1)
+    monkeypatch.setattr(capture, "EMPTY_FILE_SECONDS", 0.1)
+    monkeypatch.setattr(archiver, "CHECK_SECONDS", 0.1)
 
 
 class Following:
@@ -75,7 +75,7 @@ class Following:
 
 def wait_archived(archive: Archive, client: Client) -> Period:
     """Waits until the newest period has the cluster's present revision and time."""
-    now_ms, header = capture.now_ms(), client.range("any").header
+    now_ms, header = clocks.now_ms(), client.range("any").header
     found: list[Period] = []
 
     def is_archived() -> bool:

@@ -702,7 +702,9 @@ func (x *KeyPattern) GetParts() [][]byte {
 type RevisionAtRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Unix time.
-	TimeMs        int64 `protobuf:"varint,1,opt,name=time_ms,json=timeMs,proto3" json:"time_ms,omitempty"`
+	TimeMs int64 `protobuf:"varint,1,opt,name=time_ms,json=timeMs,proto3" json:"time_ms,omitempty"`
+	// Ignore time_ms, and return the newest revision and the member's time.
+	Now           bool `protobuf:"varint,2,opt,name=now,proto3" json:"now,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -744,10 +746,19 @@ func (x *RevisionAtRequest) GetTimeMs() int64 {
 	return 0
 }
 
+func (x *RevisionAtRequest) GetNow() bool {
+	if x != nil {
+		return x.Now
+	}
+	return false
+}
+
 type RevisionAtResponse struct {
-	state         protoimpl.MessageState       `protogen:"open.v1"`
-	Header        *etcdserverpb.ResponseHeader `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
-	Revision      int64                        `protobuf:"varint,2,opt,name=revision,proto3" json:"revision,omitempty"`
+	state    protoimpl.MessageState       `protogen:"open.v1"`
+	Header   *etcdserverpb.ResponseHeader `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
+	Revision int64                        `protobuf:"varint,2,opt,name=revision,proto3" json:"revision,omitempty"`
+	// With now: Unix time by this member's clock, just before it read the revision.
+	NowMs         int64 `protobuf:"varint,3,opt,name=now_ms,json=nowMs,proto3" json:"now_ms,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -792,6 +803,13 @@ func (x *RevisionAtResponse) GetHeader() *etcdserverpb.ResponseHeader {
 func (x *RevisionAtResponse) GetRevision() int64 {
 	if x != nil {
 		return x.Revision
+	}
+	return 0
+}
+
+func (x *RevisionAtResponse) GetNowMs() int64 {
+	if x != nil {
+		return x.NowMs
 	}
 	return 0
 }
@@ -1689,12 +1707,14 @@ const file_kvnode_proto_kvnodepb_proto_rawDesc = "" +
 	"\tallow_new\x18\x04 \x01(\bR\ballowNew\"\"\n" +
 	"\n" +
 	"KeyPattern\x12\x14\n" +
-	"\x05parts\x18\x01 \x03(\fR\x05parts\",\n" +
+	"\x05parts\x18\x01 \x03(\fR\x05parts\">\n" +
 	"\x11RevisionAtRequest\x12\x17\n" +
-	"\atime_ms\x18\x01 \x01(\x03R\x06timeMs\"f\n" +
+	"\atime_ms\x18\x01 \x01(\x03R\x06timeMs\x12\x10\n" +
+	"\x03now\x18\x02 \x01(\bR\x03now\"}\n" +
 	"\x12RevisionAtResponse\x124\n" +
 	"\x06header\x18\x01 \x01(\v2\x1c.etcdserverpb.ResponseHeaderR\x06header\x12\x1a\n" +
-	"\brevision\x18\x02 \x01(\x03R\brevision\"\xa1\x01\n" +
+	"\brevision\x18\x02 \x01(\x03R\brevision\x12\x15\n" +
+	"\x06now_ms\x18\x03 \x01(\x03R\x05nowMs\"\xa1\x01\n" +
 	"\x06Member\x12\x0e\n" +
 	"\x02ID\x18\x01 \x01(\x04R\x02ID\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x1a\n" +

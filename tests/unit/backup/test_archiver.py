@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import math
 import shutil
 import subprocess
 import sys
@@ -15,12 +16,13 @@ from typing import Any
 
 import pytest
 
-from kvnode.backup import capture
+from kvnode.backup import capture, clocks, job
 from kvnode.backup.archive import Archive
 from kvnode.backup.changes import list_timelines
 from kvnode.backup.choosing import choose
 from kvnode.backup.encryption import AgeKeys
-from kvnode.backup.periods import NotArchivedError, list_periods, time_text
+from kvnode.backup.periods import list_periods, time_text
+from kvnode.backup.reading import NotArchivedError
 from kvnode.backup.storage import Folder
 from kvnode.base.errors import DiskError, UnavailableError
 from kvnode.base.limits import ENDED_LEASE_SECONDS, REVISION_BUMP
@@ -31,6 +33,7 @@ from tests.support.etcd import Etcd, require
 from tests.support.node import Node
 from tests.support.paths import ROOT
 from tests.support.waiting import wait_until
+from tests.unit.backup.by_hand import add_changes
 
 
 @pytest.fixture(autouse=True)
@@ -72,7 +75,7 @@ def listed(archive: Archive, capfd: pytest.CaptureFixture[str]) -> list[str]:
 def moment() -> int:
     """Returns a time that is after all earlier writes, and before all later ones."""
     time.sleep(0.003)
-    now = capture.now_ms()
+    now = clocks.now_ms()
     time.sleep(0.003)
     return now
 
@@ -150,7 +153,8 @@ def test_two_archivers_write_one_timeline(url: str, client: Client, archive: Arc
             time.sleep(0.004)
         one.wait(client)
     (period,) = list_periods(archive)
-    revisions = [event.kv.mod_revision for changes in period.read(first + 1, period.last)
+    revisions = [event.kv.mod_revision
+                 for changes in period.reader.read(first + 1, period.last)
                  for event in changes.events()]
     assert revisions == list(range(first + 1, first + 61))
     for revision in revisions[::20]:
@@ -287,12 +291,22 @@ def test_a_revision_above_the_clients_memory_limit(
     assert [(one.first, one.last) for one in list_periods(archive)] == [(1, last)]
 
 
-def test_a_change_of_users_takes_a_snapshot(url: str, client: Client, archive: Archive) -> None:
+def test_a_change_of_users_takes_a_snapshot_and_the_older_one_can_replace_it(
+    url: str, client: Client, archive: Archive, tmp_path: Path, capfd: pytest.CaptureFixture[str]
+) -> None:
     with Following(archive, url) as following:
         following.wait(client)
+        client.put("between", "1")
         client.role_add("reader")
         wait_until(lambda: len(archive.backups()) == 2, "a second snapshot")
     client.role_delete("reader")
+    older, newer = archive.backups()
+    archive.storage.write(f"{newer.name}/{newer.parts[0]}", b"damaged")
+    assert restored(archive) == live(client)
+    assert kvnode(archive, "restore", newer.name, "--data-dir", tmp_path / "r") == 1
+    assert kvnode(archive, "restore", "--data-dir", tmp_path / "r") == 0
+    out, err = capfd.readouterr()
+    assert f"members with: {older.name}" in out and "users and roles may be older" in err
 
 
 def test_the_drill_compares_with_the_cluster(
@@ -303,19 +317,79 @@ def test_the_drill_compares_with_the_cluster(
         following.wait(client)
         client.publish({f"key{number}": "right" for number in range(150)})
         following.wait(client)
-    client.put("key0", "later")
-    assert kvnode(archive, "verify", "--against", url) == 0
-    assert "its 150 keys equal the cluster's" in capfd.readouterr().out
-    read = type(archive.files).read
-    with monkeypatch.context() as patch:
-        patch.setattr(type(archive.files), "read",
-                      lambda *all: read(*all).replace(b"right", b"wrong") if "changes" in all[1]
-                      else read(*all))
-        assert kvnode(archive, "verify", "--against", url) == 1
-        assert "differs from the cluster" in capfd.readouterr().err
-    client.compact(client.put("key0", "compacted").revision)
+        assert kvnode(archive, "verify", "--against", url) == 0
+        assert "its 150 keys equal the cluster's" in capfd.readouterr().out
+        unpack = type(archive.files).unpack
+        with monkeypatch.context() as patch:
+            patch.setattr(type(archive.files), "unpack",
+                          lambda *all: unpack(*all).replace(b"right", b"wrong")
+                          if "changes" in all[1] else unpack(*all))
+            assert kvnode(archive, "verify", "--against", url) == 1
+            assert "differs from the cluster" in capfd.readouterr().err
+    monkeypatch.setattr("kvnode.drill.WAIT_SECONDS", 0.2)       # The archiver is dead now.
     assert kvnode(archive, "verify", "--against", url) == 1
     assert "check that the archiver runs" in capfd.readouterr().err
+
+
+@pytest.mark.parametrize("lost", [".", "changes", "*.json"])
+def test_a_deleted_archive_raises_the_lag_until_a_new_snapshot_is_stored(
+    url: str, client: Client, archive: Archive, tmp_path: Path, lost: str,
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    with Following(archive, url) as following:
+        following.wait(client)
+        client.put("key", "1")
+        following.wait(client)
+        may_download, download = threading.Event(), job.download
+        monkeypatch.setattr(
+            job, "download", lambda *all, **more: may_download.wait(90) and download(*all, **more))
+        root = tmp_path / "archive"
+        (root if lost == "." else next(root.glob(lost))).rename(tmp_path / "deleted")
+        wait_until(lambda: following.archiver.lag() == math.inf, "the loss is noticed")
+        may_download.set()
+        wait_until(lambda: following.archiver.lag() < math.inf, "a new snapshot is stored")
+        assert following.archiver.losses == 1
+    assert restored(archive) == live(client)
+
+
+def test_a_timeline_is_left_if_another_cluster_writes_to_it(
+    url: str, client: Client, archive: Archive
+) -> None:
+    with Following(archive, url) as following:
+        period = following.wait(client)
+        add_changes(archive, period.last + 1, [moment()], period.timeline)
+        wait_until(lambda: len(list_periods(archive)) == 2, "a second timeline")
+    with pytest.raises(NotArchivedError, match="several timelines"):
+        choose(archive)
+
+
+def test_the_archivers_clock_dates_and_expires_nothing(
+    url: str, client: Client, archive: Archive, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    with Following(archive, url, every=0.1) as following:
+        wait_until(lambda: len(archive.backups()) > 1, "two snapshots")
+    for module in "capture", "archiver":
+        monkeypatch.setattr(f"kvnode.backup.{module}.now_ms", lambda: clocks.now_ms() + 10**10)
+    has_pruned = threading.Event()
+    monkeypatch.setattr("kvnode.backup.archiver.merge", lambda *_: has_pruned.set())
+    with Following(archive, url, keep=86_400) as following:
+        wait_until(has_pruned.is_set, "it has pruned")
+        assert following.wait(client).end_ms <= clocks.now_ms()
+    assert not archive.storage.listing("expired").files
+
+
+def test_the_archiver_merges_each_finished_hour(
+    url: str, client: Client, archive: Archive, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    for module in "merging", "archiver":
+        monkeypatch.setattr(f"kvnode.backup.{module}.HOUR_MS", 400)
+    with Following(archive, url) as following:
+        following.wait(client)
+        wait_until(lambda: client.put("key", "1") and list(tmp_path.glob("*/*/*/merged/0*")),
+                   "a merged file")
+        following.wait(client)
+        assert not following.archiver.losses
+    assert restored(archive) == live(client)
 
 
 def test_the_extra_backup_suffices_to_archive_and_verify() -> None:
@@ -354,8 +428,11 @@ def test_etcd_is_rewound_under_the_same_cluster_id(
                 states.append((moment(), live(client)))
                 following.wait(client)
         shutil.rmtree(tmp_path / "etcd")
-        wait_until(lambda: time.time() > states[0][0] / 1000 + 1, "a snapshot gets another second")
-    assert restored(reader) == states[-1][1]
+    if writes < 3:
+        with pytest.raises(NotArchivedError, match="several timelines"):
+            choose(reader)
+    else:
+        assert restored(reader) == states[-1][1]
     assert restored(reader, time_ms=states[0][0]) == states[0][1]
     assert restored(reader, time_ms=states[1][0]) == states[1][1]
     if writes == 3:
@@ -363,7 +440,7 @@ def test_etcd_is_rewound_under_the_same_cluster_id(
             choose(reader, revision=4)
 
 
-def test_etcd_has_times_of_arrival_unless_they_are_late(
+def test_etcd_has_times_of_arrival(
     archive: Archive, tmp_path: Path, capfd: pytest.CaptureFixture[str]
 ) -> None:
     require("etcd")
@@ -376,9 +453,8 @@ def test_etcd_has_times_of_arrival_unless_they_are_late(
         missed_ms = moment()
         with Following(archive, url) as following:
             following.wait(client)
+            assert kvnode(archive, "verify", "--against", url) == 0
         assert restored(archive, time_ms=seen_ms) == expected
+        assert restored(archive, time_ms=missed_ms) == expected     # That write arrived later.
         assert restored(archive) == live(client)
-        assert kvnode(archive, "verify", "--against", url) == 0
-    assert listed(archive, capfd)[-2:] in (["period", "late"], ["late", "late"])
-    with pytest.raises(NotArchivedError, match="received them late"):
-        choose(archive, time_ms=missed_ms)
+    assert listed(archive, capfd) == ["period"]

@@ -154,13 +154,13 @@ def test_a_manifest_is_not_trusted(tmp_path: Path, change: dict[str, object]) ->
         archive.verify(archive.backups()[0])
 
 
-@pytest.mark.parametrize("format", [0, 2])
+@pytest.mark.parametrize("format", [1, 3])
 def test_a_manifest_of_another_format_is_not_skipped(tmp_path: Path, format: int) -> None:
     archive = Archive(Folder(str(tmp_path)))
     old, new = add(archive, taken=1), add(archive, taken=2)
     archive.storage.write(f"{new.name}.json", json.dumps({"format": format, "x": 1}).encode())
     for use in (lambda: choose(archive), lambda: archive.keep(1, old)):
-        with pytest.raises(CallerError, match=f"{new.name}.json has format {format}, .* 1:"):
+        with pytest.raises(CallerError, match=f"{new.name}.json has format {format}, .* 2:"):
             use()
 
 

@@ -17,7 +17,8 @@ import pytest
 
 from kvnode import put
 from kvnode.backup.archive import Archive
-from kvnode.backup.periods import NotArchivedError, list_periods, time_text
+from kvnode.backup.periods import list_periods, time_text
+from kvnode.backup.reading import NotArchivedError
 from kvnode.backup.storage import Folder, open_storage
 from kvnode.cli.main import run
 from kvnode.client.client import Client
@@ -39,7 +40,7 @@ def test_the_documented_commands_work(
     place = "s3://backups/prod" if in_s3 else str(tmp_path / "backups")
     text = (ROOT / "docs" / "archive.md").read_text().replace("/var/backups/kvnode", place)
     text = text.replace("/var/lib/kvnode", str(tmp_path / "restored"))
-    follow, listing, restore, _, verify = (
+    follow, listing, restore, _, verify, *prunes = (
         shlex.split(line)[1:] for line in re.findall(r"^kvnode .*", text, re.MULTILINE))
     bucket = s3_bucket(monkeypatch) if in_s3 else nullcontext()
     with bucket, Node(tmp_path / "data") as node, Client(
@@ -53,7 +54,8 @@ def test_the_documented_commands_work(
             client.delete("key")
             wait_archived(archive, client)
             wait_until(lambda: archiver.lag() < 5, "the lag is small")
-        assert run(listing) == run([*verify[:-1], url]) == 0
+            assert run([*verify[:-1], url]) == 0
+        assert [run(words) for words in (listing, *prunes)] == [0, 0, 0]
         assert run([time_text(at_ms) if word.startswith("2027") else word for word in restore]) == 0
     with Node(tmp_path / "restored") as node, Client(f"http://{node.address}") as client:
         assert live(client) == expected
@@ -76,16 +78,15 @@ def test_two_archivers_are_killed_while_they_prune(tmp_path: Path) -> None:
                 client.delete("key1", prefix=True)
                 (victim := chance.choice(archivers)).kill()
                 victim.begin()
+                assert run(["backup", "prune", "--archive", archive.storage.place]) == 0
                 for period in list_periods(archive):
                     oldest = period.first
                     try:
                         assert restored(archive, revision=oldest) == live(client, oldest)
                     except NotArchivedError:    # pruning was faster
                         assert list_periods(archive)[0].first > oldest
-            wait_until(lambda: any(
-                "files of timeline" in line for one in archivers for line in list(one.tail)),
-                       "it has pruned", 90)
-            wait_archived(archive, client)
+            wait_until(lambda: list_periods(archive)[0].first > first, "a snapshot expires", 90)
+            assert run(["backup", "verify", f"--archive={tmp_path}/archive", "--against", url]) == 0
         finally:
             for archiver in archivers:
                 archiver.kill()
@@ -93,7 +94,6 @@ def test_two_archivers_are_killed_while_they_prune(tmp_path: Path) -> None:
         assert period.first > first
         for revision in {*range(period.first, period.last, 97), period.last}:
             assert restored(archive, revision=revision) == live(client, revision)
-        assert run(["backup", "verify", "--archive", archive.storage.place, "--against", url]) == 0
 
 
 @pytest.mark.slow(seconds=25)
@@ -110,7 +110,7 @@ def test_a_revision_of_100_000_changes_is_restored_whole(tmp_path: Path, server:
             client.txn(then=[put(f"{batch:050}/{key:050}", "v") for key in range(100)])
         revision = client.delete("", prefix=True).revision
         period = wait_archived(archive, client)
-    (changes,) = period.read(revision, revision)
+    (changes,) = period.reader.read(revision, revision)
     assert len(changes.events()) == len(restored(archive, revision=revision - 1)) == 100_000
     assert restored(archive, revision=revision) == []
 
@@ -138,6 +138,29 @@ def test_the_watched_member_freezes_and_the_cluster_is_recovered(tmp_path: Path)
             assert restored(archive, time_ms=before.end_ms) == expected
     finally:
         cluster.kill()
+
+
+@pytest.mark.slow(seconds=20)
+def test_the_old_site_returns_after_a_standby_has_taken_over(tmp_path: Path) -> None:
+    archive, old = Archive(Folder(place := str(tmp_path / "archive"))), Node(tmp_path / "old")
+
+    def archive_a_write(node: Node, value: str) -> tuple[str, list[Any]]:
+        url = f"http://{node.address}"
+        with node, Client(url, 60) as client, ArchiverProcess(place, url):
+            client.put("site", value)
+            return wait_archived(archive, client).timeline, live(client)
+
+    archive_a_write(old, "both")
+    shutil.copytree(old.data_dir, tmp_path / "copy", ignore=shutil.ignore_patterns("run"))
+    assert run(["recover", "--yes", str(old.data_dir)]) == 0
+    standby, wanted = archive_a_write(old, "standby")
+    assert restored(archive) == wanted
+    shutil.rmtree(old.data_dir)
+    (tmp_path / "copy").rename(old.data_dir)
+    abandoned, _ = archive_a_write(old, "abandoned")
+    with pytest.raises(NotArchivedError, match=f"{standby}.*\n.*{abandoned}"):
+        restored(archive)
+    assert restored(archive, name=standby) == wanted
 
 
 def everything(server: ApiServer) -> dict[str, Any]:

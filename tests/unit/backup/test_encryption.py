@@ -20,6 +20,7 @@ from kvnode.backup.packing import PackedFiles
 from kvnode.backup.storage import Folder
 from kvnode.base.errors import CorruptionError
 from kvnode.cli.main import run
+from tests.support.node import CLI
 
 SNAPSHOT = random.Random(7).randbytes(2500)     # zstd stores random bytes as they are
 
@@ -50,6 +51,17 @@ def test_each_recipient_decrypts_alone(tmp_path: Path) -> None:
     backup = add(tmp_path, *map(new_key, files))
     for file in files:
         assert b"".join(reader(tmp_path, file).read(backup)) == SNAPSHOT
+
+
+@pytest.mark.slow(seconds=8)
+def test_plain_text_is_not_added_to_an_encrypted_archive(
+    tmp_path: Path, capfd: pytest.CaptureFixture[str]
+) -> None:
+    add(tmp_path, new_key(tmp_path / "key"))
+    backup = ["backup", f"--archive={tmp_path}", "--endpoints=http://127.0.0.1:1"]
+    assert run(backup) == 1 and "pass --encrypt-to" in capfd.readouterr().err
+    done = subprocess.run([*CLI, *backup, "--follow"], capture_output=True, text=True, timeout=60)
+    assert done.returncode == 1 and "pass --encrypt-to" in done.stderr
 
 
 def test_an_ssh_key_is_a_recipient(tmp_path: Path) -> None:

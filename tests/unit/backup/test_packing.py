@@ -44,7 +44,7 @@ def test_whatever_is_written_can_be_read(tmp_path: Path, keys: AgeKeys, size: in
     files, data = PackedFiles(Folder(str(tmp_path)), keys), bytes(size)
     name = files.write("a", data)
     assert files.read(name, size) == data
-    assert zstd.decompress(keys.decrypt(files.check(name), name)) == data
+    assert zstd.decompress(keys.decrypt(files.storage.read(name), name)) == data
 
 
 def test_the_list_of_recipients_is_bounded(keys: AgeKeys) -> None:

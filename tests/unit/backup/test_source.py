@@ -29,7 +29,7 @@ Command = Callable[..., str]
 
 
 def ms(minute: float) -> int:
-    """Returns a time in 2023. Minute 47 begins the next hour, and so the next folder."""
+    """Returns a time in 2023."""
     return 1_700_000_000_000 + int(minute * 60_000)
 
 
@@ -219,12 +219,6 @@ def test_no_gap_is_silent(client: Client, archive: Archive, kvnode: Command) -> 
     for words in (["rollback", "--at", at(5)], ["revert", before, after]):
         assert "has a gap" in kvnode(*words, "--prefix=/shop/", status=1)
     assert "does not have revision" in kvnode("revert", lost, status=1)
-
-    client.put("/shop/a", "5")
-    recording.catch_up(ms(20), late=True)
-    assert history("--since", at(11), "--until", at(20))[1] == [(at(11), at(20))]
-    assert history("--since", at(10), "--until", at(11))[1] == []
-    assert "are unknown" in kvnode("rollback", "--prefix=/shop/", "--at", at(15), status=1)
 
 
 def test_a_revision_of_two_timelines_needs_a_choice(

@@ -33,7 +33,7 @@ COMMANDS = {
     "backup": [
         "backup --archive plain", "backup list --archive plain",
         "backup restore --archive plain --data-dir r",
-        "backup verify --archive archive --against $KVNODE_ENDPOINTS",
+        "backup prune --archive archive",
         "history --archive archive --prefix /shop/", "export --archive archive --prefix /shop/"],
     "bench": [BENCH],
     "import": [
@@ -158,7 +158,8 @@ def test_each_extra_is_enough_for_its_commands(dist: Path, tmp_path: Path, extra
         if extra == "backup":
             with installed.start("is verified", "backup", "--follow",
                                  f"--archive={tmp_path}/archive"):
-                pass
+                installed.check("kvnode", "backup", "verify", "--archive=archive",
+                                f"--against={node.address}")
         for command in COMMANDS[extra]:
             installed.check("bash", "-c", f"kvnode {command}")
         if extra == "ui":

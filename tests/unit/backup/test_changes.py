@@ -1,0 +1,162 @@
+"""The buffer of events, and damage in archives that are written by hand."""
+
+from __future__ import annotations
+
+import sys
+from pathlib import Path
+
+import pytest
+
+from kvnode._core.codec.changes import ChangeBuffer
+from kvnode.backup.archive import Archive
+from kvnode.backup.changes import ChangeFile, last_file
+from kvnode.backup.choosing import choose
+from kvnode.backup.clocks import Clocks
+from kvnode.backup.periods import list_periods
+from kvnode.backup.pruning import expire
+from kvnode.backup.reading import NotArchivedError
+from kvnode.backup.storage import Folder
+from kvnode.base.errors import CorruptionError, DecodeError, StoreReplacedError, UnavailableError
+from kvnode.cli.main import run
+from kvnode.client.results import WatchResult
+from kvnode.proto import kv_pb2, rpc_pb2
+from tests.unit.backup.by_hand import TIMELINE, add_changes, add_snapshot
+
+
+def response(*revisions: int, value: bytes = b"v", stamped: bool = True) -> bytes:
+    """Returns a WatchResponse with an event for each item. Revision N was written in second N."""
+    return rpc_pb2.WatchResponse(events=[kv_pb2.Event(kv=kv_pb2.KeyValue(
+        key=b"k", value=value, mod_revision=one, lease=one,
+        stamp=kv_pb2.Stamp(time_ms=one * 1000) if stamped and one not in revisions[:at] else None))
+        for at, one in enumerate(revisions)],
+    ).SerializeToString()
+
+
+def add_file(
+    archive: Archive, first: int, last: int, timeline: str = TIMELINE, value: bytes = b"v"
+) -> ChangeFile:
+    return add_changes(archive, first, range(first * 1000, last * 1000 + 1, 1000), timeline, value)
+
+
+def revisions(archive: Archive, **wanted: int) -> list[int]:
+    """Returns the snapshot's revision, and those of the changes that a restore would import."""
+    point = choose(archive, **wanted)       # type: ignore[arg-type]
+    archive.verify(point.snapshot)
+    return [point.snapshot.revision,
+            *(event.kv.mod_revision for one in point.changes() for event in one.events())]
+
+
+@pytest.fixture
+def archive(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Archive:
+    monkeypatch.setattr("os.fsync", lambda fd: None)
+    return Archive(Folder(str(tmp_path)))
+
+
+def test_only_whole_revisions_are_taken() -> None:
+    events = ChangeBuffer(5, keep_first=False)
+    events.add(response(5, 6, 7, 7), True, 0)
+    data, *rest = events.take()
+    assert (WatchResult.decode(data), rest) == (WatchResult.decode(response(6)), [6000, 6000, {6}])
+    events.add(response(7), True, 0)
+    events.pass_first()
+    assert (events.last, events.size) == (6, 0)
+    events.add(response(7), False, 0)
+    assert events.take() == (response(7, 7, 7, 7), 7000, 7000, {7}) and events.last == 7
+    with pytest.raises(StoreReplacedError, match="revision 9 follows 7"):
+        events.add(response(9), False, 0)
+    with pytest.raises(DecodeError):
+        events.add(response(8)[:-1], False, 0)
+
+
+@pytest.mark.parametrize("stamped", [True, False])
+def test_fragments_change_neither_a_file_nor_a_fingerprint(stamped: bool) -> None:
+    whole, split = ChangeBuffer(5, True), ChangeBuffer(5, True)
+    whole.add(response(5, 5, 5, 5, stamped=stamped), False, 5000)
+    for fragment in True, False:
+        split.add(response(5, 5, stamped=stamped), fragment, 5000)
+    assert (split.closing, split.stamped) == (whole.closing, stamped)
+    assert split.take()[0] == whole.take()[0] == response(5, 5, 5, 5)
+
+
+@pytest.mark.parametrize("time_ms", [800, 10**9])
+def test_the_clock_does_not_jump_inside_a_file(time_ms: int) -> None:
+    events = ChangeBuffer(5, keep_first=True)
+    events.add(response(5, stamped=False), False, 900)
+    with pytest.raises(UnavailableError, match="jumps at revision 6"):
+        events.add(response(6, stamped=False), False, time_ms)
+    stored = rpc_pb2.WatchResponse.FromString(events.take()[0]).events
+    assert [event.kv.stamp.time_ms for event in stored] == [900] and events.last == 5
+
+
+def test_the_public_fingerprint_says_nothing_about_a_value() -> None:
+    one, other = ChangeBuffer(5, True), ChangeBuffer(5, True)
+    one.add(response(5, value=b"yes"), False, 0)
+    other.add(response(5, value=b"no"), False, 0)
+    assert one.opening and other.opening
+    assert one.opening[0] != other.opening[0] and one.opening[1] == other.opening[1]
+
+
+@pytest.mark.parametrize("last", [5, 9])
+def test_files_of_two_clusters_are_not_mixed(archive: Archive, last: int) -> None:
+    add_snapshot(archive, 1, 1000)
+    add_file(archive, 1, last)
+    add_file(archive, 3, 8, value=b"other")
+    with pytest.raises(CorruptionError, match=f"disagree about revision {min(last, 8)}"):
+        revisions(archive)
+
+
+def test_a_missing_or_damaged_file_is_never_skipped(archive: Archive, tmp_path: Path) -> None:
+    add_snapshot(archive, 1, 1000)
+    files = [add_file(archive, first, first + 2) for first in (1, 4, 7)]
+    path, (period,) = tmp_path / files[1].name, list_periods(archive)
+    path.write_bytes(path.read_bytes()[:-1])
+    with pytest.raises(CorruptionError, match="checksum"):
+        period.reader.verify(2, 9)
+    path.unlink()
+    with pytest.raises(NotArchivedError, match="revision 4 has just been removed"):
+        period.reader.verify(2, 9)
+    assert run(["backup", "verify", "--archive", str(tmp_path)]) == 1
+
+
+@pytest.mark.parametrize("timeline", [TIMELINE, "0002-c"])
+def test_verify_finds_a_timeline_whose_only_manifest_is_gone(
+    archive: Archive, capfd: pytest.CaptureFixture[str], timeline: str
+) -> None:
+    verify = ["backup", "verify", "--archive", archive.storage.place]
+    snapshots = {}
+    for name, revision in (TIMELINE, 1), ("0002-c", 8):
+        snapshots[name] = add_snapshot(archive, revision, revision * 1000, name)
+        add_file(archive, revision, revision + 1, name)
+    assert run(verify) == 0
+    archive.storage.remove([f"{snapshots.pop(timeline).name}.json"])
+    assert run(verify) == 1
+    assert f"{timeline}: its changes can't be restored" in capfd.readouterr().err
+    (other,) = snapshots
+    assert run([*verify, other]) == 0
+    list(expire(archive, other, 1000, Clocks(60_000, 60_000)))
+    assert run(verify) == (0 if timeline == TIMELINE else 1)        # The newest never expires.
+
+
+def test_prune_needs_no_space(
+    archive: Archive, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    for revision in 1, 2, 3:
+        add_file(archive, revision, revision)
+        add_snapshot(archive, revision, revision * 1000)
+    archive.storage.write(f"changes/{TIMELINE}/merged/.{2:019}-killed.part", b"")
+    monkeypatch.delattr(Folder, "write")
+    for flags, left in ([], 4), (["--keep=1d", "--dry-run"], 4), (["--keep=1d"], 1):
+        assert run(["backup", "prune", f"--archive={tmp_path}", *flags]) == 0
+        assert len(list(tmp_path.glob("changes/*/*/*"))) == left
+    assert revisions(archive) == [3]
+
+
+@pytest.mark.skipif(sys.version_info < (3, 12), reason="3.11 interns more, but frees it")
+def test_no_name_of_a_file_is_interned(archive: Archive, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Python 3.12 would never free it."""
+    interned = []
+    monkeypatch.setattr("sys.intern", lambda text: interned.append(text) or text)
+    name = add_file(archive, 1, 1).name
+    archive.storage.read(last_file(archive.storage, TIMELINE).name)
+    archive.storage.remove([name])
+    assert not [text for text in interned if f"{1:019}" in text]

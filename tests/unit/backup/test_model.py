@@ -1,0 +1,257 @@
+"""Writes, failovers, restores, wrong clocks, merging and expiry in any order, against a model.
+
+The model is each site's list of writes. The archive is written by the real buffer, resumer, merging
+and pruning, without a network. Every restore must equal the model or refuse. It may not refuse a
+revision that is still to be kept, nor a time of a timeline whose node had a correct clock.
+"""
+
+from __future__ import annotations
+
+import os
+import random
+from contextlib import suppress
+from dataclasses import dataclass, field
+from typing import NamedTuple
+
+import pytest
+
+from kvnode._core.codec.changes import ChangeBuffer
+from kvnode.backup import merging, pruning
+from kvnode.backup.archive import Archive
+from kvnode.backup.changes import ChangeFile, list_timelines, write_changes
+from kvnode.backup.choosing import RestorePoint, choose, highest_revision
+from kvnode.backup.clocks import Clocks
+from kvnode.backup.expiries import expired_names
+from kvnode.backup.reading import NotArchivedError
+from kvnode.backup.resuming import Fingerprints, Resumer
+from kvnode.base.errors import CorruptionError, StoreReplacedError, UnavailableError
+from tests.unit.backup.by_hand import Killed, MemoryStorage, add_snapshot, events_at, kill
+
+MINUTE, DAY = 60_000, 86_400_000
+KEEP = 3 * DAY
+BUMP = 1000
+REFUSED = NotArchivedError, CorruptionError
+
+
+class Write(NamedTuple):
+    """`state` lists the values of all writes up to this one."""
+
+    value: bytes
+    state: bytes
+    stamp_ms: int
+    true_ms: int
+
+
+@dataclass
+class Site:
+    cluster: str
+    resumer: Resumer
+    writes: dict[int, Write] = field(default_factory=dict)
+    compacted: int = 0
+    timeline: str = ""
+
+
+class World:
+    def __init__(self, seed: int) -> None:
+        self.rng = random.Random(seed)
+        self.archive = Archive(storage := MemoryStorage())
+        self.storage = storage
+        self.true_ms = 1000 * DAY
+        self.own_error = self.node_error = 0
+        self.sites: list[Site] = []
+        self.archived: dict[str, dict[int, Write]] = {}     # by timeline
+        self.first_snapshot: dict[str, tuple[int, int]] = {}    # its revision and true time
+        self.misdated: set[str] = set()
+        self.kept = 0
+        self.add_site("c", 1, b"start")
+
+    @property
+    def clocks(self) -> Clocks:
+        return Clocks(self.true_ms + self.own_error, self.true_ms + self.node_error)
+
+    def add_site(self, cluster: str, revision: int, state: bytes) -> None:
+        site = Site(cluster, Resumer(self.archive), compacted=revision)
+        self.add_write(site, revision, state)
+        self.sites = [*self.sites[-1:], site]       # The old site stays alive.
+
+    def add_write(self, site: Site, revision: int, state: bytes) -> None:
+        self.true_ms += 2 * MINUTE
+        value = self.rng.randbytes(4)
+        site.writes[revision] = Write(value, state + value, self.clocks.second_ms, self.true_ms)
+
+    # --- what can happen --------------------------------------------------------------------------
+
+    def write(self, site: Site) -> None:
+        for _ in range(self.rng.randint(1, 3)):
+            last = max(site.writes)
+            self.add_write(site, last + 1, site.writes[last].state)
+        if self.rng.random() < 0.8:
+            self.follow(site)
+
+    def wait(self, site: Site) -> None:
+        self.true_ms += self.rng.choice([30 * MINUTE, DAY // 2, 2 * DAY])
+
+    def set_clock(self, site: Site) -> None:
+        error = self.rng.choice([0, 0, 10 * MINUTE, -10 * MINUTE, 40 * DAY, -40 * DAY])
+        self.own_error, self.node_error = self.rng.choice([(error, 0), (0, error)])
+
+    def compact(self, site: Site) -> None:
+        site.compacted = max(site.writes)
+
+    def restart(self, site: Site) -> None:
+        site.resumer = Resumer(self.archive)
+
+    def fail_over(self, site: Site) -> None:
+        """A standby that lags takes over. kvnode raises the revision, and etcd does not."""
+        revision = self.rng.choice(list(site.writes)[-3:])
+        bump = self.rng.choice([BUMP, BUMP, 1])
+        self.add_site(site.cluster, revision + bump, site.writes[revision].state)
+
+    def restore(self, site: Site) -> None:
+        with suppress(*REFUSED):
+            state = self.check(choose(self.archive))
+            cluster = f"{self.rng.getrandbits(16):x}"
+            self.add_site(cluster, highest_revision(self.archive) + BUMP, state)
+
+    def follow(self, site: Site) -> None:
+        """Archives all writes. Sometimes a second archiver writes some of them again."""
+        while True:
+            tail = site.resumer.find_tail(site.cluster, max(site.writes))
+            try:
+                last = self.capture(site, tail)
+                if self.rng.random() < 0.2:
+                    last = max(last, self.capture(site, tail))
+                if last == max(site.writes):
+                    break
+            except StoreReplacedError:
+                site.resumer.end(tail.timeline)
+        site.timeline = tail.timeline
+        if site.timeline not in self.first_snapshot and self.rng.random() < 0.9:
+            self.snapshot(site)
+
+    def capture(self, site: Site, tail: ChangeFile) -> int:
+        """Writes one file, and returns its last revision."""
+        if not site.compacted <= tail.last <= max(site.writes):
+            raise StoreReplacedError("it does not have that revision")
+        events = ChangeBuffer(tail.last, keep_first=not tail.name)
+        with suppress(UnavailableError, KeyError):
+            for revision in range(tail.last, tail.last + self.rng.randint(2, 5)):
+                write = site.writes[revision]
+                events.add(events_at(revision, [write.stamp_ms], write.value), False, 0)
+        if tail.name:
+            site.resumer.compare(tail, Fingerprints(*events.opening), True)
+        data, start_ms, end_ms, _ = events.take()
+        now_ms = self.clocks.second_ms
+        file = ChangeFile(tail.timeline, tail.last + bool(tail.name), events.last,
+                          start_ms or now_ms, end_ms or now_ms, events.closing[0])
+        file = write_changes(self.archive, file, data, {})
+        site.resumer.remember(file, Fingerprints(*events.closing))
+        new = {revision: site.writes[revision] for revision in range(tail.last, events.last + 1)}
+        self.archived.setdefault(tail.timeline, {}).update(new)
+        if self.node_error or any(one.stamp_ms != one.true_ms for one in new.values()):
+            self.misdated.add(tail.timeline)
+        return events.last
+
+    def snapshot(self, site: Site) -> None:
+        last = max(site.writes)
+        self.first_snapshot.setdefault(site.timeline, (last, self.true_ms))
+        add_snapshot(self.archive, last, self.clocks.second_ms, site.timeline, self.clocks.own_ms,
+                     site.writes[last].state)
+
+    def take_snapshot(self, site: Site) -> None:
+        self.follow(site)
+        self.snapshot(site)
+
+    def merge(self, site: Site) -> None:
+        for timeline in list_timelines(self.storage):
+            merging.merge(self.storage, timeline, self.clocks.second_ms, pytest.fail)
+            merging.remove_merged(self.storage, timeline)
+
+    def expire(self, site: Site, keep_ms: int = KEEP) -> None:
+        list(pruning.expire(self.archive, site.timeline, keep_ms, self.clocks))
+
+    def mistype_keep(self, site: Site) -> None:
+        for keep_ms in 3 * MINUTE, 3 * MINUTE, KEEP:
+            self.true_ms += 60 * MINUTE
+            self.expire(site, keep_ms)
+
+    def prune(self, site: Site) -> None:
+        list(pruning.prune(self.archive, self.rng.choice([0, KEEP]), self.clocks))
+
+    def be_killed(self, site: Site) -> None:
+        """Kills a merge or a pruning, just before one of its first changes."""
+        left = iter(range(self.rng.randrange(6), -1, -1))
+        self.storage.before = lambda kind: kind in ("write", "remove") and (next(left) or kill())
+        with suppress(Killed):
+            self.rng.choice([self.merge, self.expire, self.prune])(site)
+        self.storage.before = lambda kind: None
+
+    def step(self) -> None:
+        weights = {self.write: 14, self.wait: 5, self.take_snapshot: 5, self.set_clock: 2,
+                   self.merge: 3, self.expire: 3, self.be_killed: 3, self.prune: 1, self.compact: 1,
+                   self.mistype_keep: 1, self.restart: 1, self.fail_over: 0.6, self.restore: 0.4}
+        (action,) = self.rng.choices(list(weights), list(weights.values()))
+        action(self.sites[-1 if self.rng.random() < 0.85 else 0])
+
+    # --- checks -----------------------------------------------------------------------------------
+
+    def check(self, point: RestorePoint) -> bytes:
+        values = [event.kv.value for one in point.changes() for event in one.events()]
+        state = b"".join([*self.archive.read(point.snapshot), *values])
+        assert state == self.archived[point.snapshot.timeline][point.revision].state
+        return state
+
+    def check_newest(self) -> None:
+        try:
+            point = choose(self.archive)
+        except REFUSED:
+            assert len(self.archived) > 1 or not self.first_snapshot
+            return
+        self.check(point)
+        assert point.snapshot.timeline == max(self.archived)
+        listed = {one.timeline for one in self.archive.backups()} - expired_names(self.storage)
+        assert point.revision == max(max(self.archived[one]) for one in listed)
+
+    def check_the_past(self) -> None:
+        timeline = self.rng.choice(list(self.first_snapshot)[-3:])
+        first, first_ms = self.first_snapshot[timeline]
+        revision, write = self.rng.choice(list(self.archived[timeline].items())[-25:])
+        is_kept = revision > first and write.true_ms >= max(first_ms, self.true_ms - KEEP + 1)
+        if write.stamp_ms < write.true_ms and timeline != max(self.archived):
+            is_kept = False     # Only the node's clock dates the end of a timeline.
+        if is_kept:
+            self.check(point := choose(self.archive, timeline, revision))
+            assert point.revision == revision
+            assert not {timeline, point.snapshot.name} & expired_names(self.storage)
+            self.kept += 1
+            if timeline not in self.misdated:
+                assert choose(self.archive, timeline, time_ms=write.true_ms).revision == revision
+        time_ms = write.stamp_ms + self.rng.choice([0, -1, MINUTE, 7 * MINUTE])
+        try:
+            point = choose(self.archive, time_ms=time_ms)
+        except NotArchivedError:
+            return
+        self.check(point)
+        # Exactly the writes up to that time are restored. Leaps of the clock don't count.
+        for revision, write in self.archived[point.snapshot.timeline].items():
+            is_near = abs(write.stamp_ms - time_ms) < DAY // 2
+            if revision == point.revision or (revision >= point.period.first and is_near):
+                assert (write.stamp_ms <= time_ms) == (revision <= point.revision)
+
+
+def play(seed: int, steps: int) -> int:
+    """Returns how many revisions had to be restored."""
+    print("seed", seed)
+    world = World(seed)
+    for _ in range(steps):
+        world.step()
+        world.check_newest()
+        if world.first_snapshot:
+            world.check_the_past()
+    return world.kept
+
+
+@pytest.mark.parametrize("seeds", [1, pytest.param(60, marks=pytest.mark.slow(seconds=60))])
+def test_every_restore_equals_the_model_or_refuses(seeds: int) -> None:
+    first = int(os.environ.get("KVNODE_SEED", "0")) * 1000
+    assert sum(play(seed, 120) for seed in range(first, first + seeds)) > 0

@@ -1,0 +1,130 @@
+"""Runs the scripts about periods and pruning. KVNODE_REWRITE=1 regenerates their expected output.
+
+Each command is a method of `Script`. A time is HH:MM on March 1, or MM-DD, or MM-DDTHH:MM.
+Snapshots are called S1, S2 and so on.
+"""
+
+from __future__ import annotations
+
+import os
+import re
+from collections.abc import Iterator
+from datetime import datetime
+from pathlib import Path
+
+import pytest
+
+from kvnode.backup import merging, pruning
+from kvnode.backup.archive import Archive
+from kvnode.backup.changes import ChangeFile, list_files, list_timelines, write_changes
+from kvnode.backup.choosing import choose
+from kvnode.backup.clocks import Clocks
+from kvnode.backup.periods import list_periods
+from kvnode.base.errors import KvnodeError
+from kvnode.base.times import to_ms
+from kvnode.cli.backup import _period_rows
+from kvnode.cli.flags import parse_seconds
+from tests.unit.backup.by_hand import TIMELINE, MemoryStorage, add_changes, add_snapshot
+
+SCRIPTS = sorted((Path(__file__).parent / "testdata").glob("*.txt"))
+
+
+def ms(text: str) -> int:
+    text = text if "-" in text else f"03-01T{text}"
+    return to_ms(datetime.fromisoformat(f"2027-{text}{'' if ':' in text else 'T00:00'}Z"))
+
+
+class Script:
+    def __init__(self) -> None:
+        self.new()
+
+    def play(self, line: str) -> list[str]:
+        name, *words = (self.names.get(word, word) for word in line.split())
+        options = dict(word.split("=") for word in words if "=" in word)
+        output: list[str] = []
+        try:
+            output += getattr(self, name)(*words[: len(words) - len(options)], **options) or ()
+        except KvnodeError as error:
+            output.append(f"refused: {error}")
+        text = "\n".join(output)
+        for short, full in self.names.items():
+            text = text.replace(full, short)
+        noise = r"2027-(03-01T)?|(T00:00)?:00(\.000)?Z|-[0-9a-f]{64}|; `kvnode backup list`.*"
+        return re.sub(noise, "", text).splitlines()
+
+    def new(self) -> None:
+        """Begins an empty archive."""
+        self.storage = MemoryStorage()
+        self.archive, self.current = Archive(self.storage), TIMELINE
+        self.names: dict[str, str] = {}
+
+    def timeline(self, name: str = "") -> None:
+        """Chooses the timeline of the next commands. Without one, snapshots are plain backups."""
+        self.current = name
+
+    def snapshot(self, revision: str, time: str, own: str = "") -> None:
+        made = add_snapshot(self.archive, int(revision), ms(time), self.current, ms(own or time))
+        self.names[f"S{len(self.names) + 1}"] = made.name
+
+    def file(self, first: str, *times: str) -> None:
+        """Writes one file, with a revision for each time."""
+        add_changes(self.archive, int(first), [*map(ms, times)], self.current)
+
+    def files(self, first: str, *times: str) -> None:
+        """Writes a file with one revision for each time."""
+        for revision, time in enumerate(times, int(first)):
+            self.file(str(revision), time)
+
+    def idle(self, last: str, time: str) -> None:
+        empty = ChangeFile(self.current, int(last) + 1, int(last), ms(time), ms(time), 0)
+        write_changes(self.archive, empty, b"", {})
+
+    def lose(self, revision: str) -> None:
+        self.storage.remove([list_files(self.storage, self.current, int(revision))[0].name])
+
+    def damage(self, snapshot: str, what: str = "part") -> None:
+        start = snapshot + {"part": "/", "manifest": ".json"}[what]
+        self.storage.files |= {name: b"?" for name in self.storage.files if name.startswith(start)}
+
+    def merge(self, now: str) -> None:
+        merging.merge(self.storage, self.current, ms(now), pytest.fail)
+        merging.remove_merged(self.storage, self.current)
+
+    def expire(self, keep: str, now: str, own: str = "") -> Iterator[str]:
+        return pruning.expire(self.archive, self.current, int(parse_seconds(keep) * 1000),
+                              Clocks(ms(own or now), ms(now)))
+
+    def prune(self, now: str, keep: str = "", dry_run: str = "") -> Iterator[str]:
+        return pruning.prune(self.archive, int(parse_seconds(keep) * 1000) if keep else 0,
+                             Clocks(ms(now), ms(now)), bool(dry_run))
+
+    def periods(self) -> Iterator[str]:
+        return (line for _, line in _period_rows(list_periods(self.archive)))
+
+    def stored(self) -> Iterator[str]:
+        yield " ".join(["snapshots:", *(one.name for one in self.archive.backups())])
+        for timeline in list_timelines(self.storage):
+            files = list_files(self.storage, timeline)
+            yield f"{timeline}: " + " ".join(f"{one.first}-{one.last}" for one in files)
+
+    def restore(self, name: str = "", at: str = "0") -> Iterator[str]:
+        point = (choose(self.archive, name, int(at)) if at.isdecimal()
+                 else choose(self.archive, name, time_ms=ms(at)))
+        replayed = [event.kv.mod_revision for one in point.changes() for event in one.events()]
+        assert replayed == list(range(point.snapshot.revision + 1, point.revision + 1))
+        yield f"revision {point.revision} from {point.snapshot.name}"
+        yield from (f"warning: {text}" for text in point.warnings)
+
+
+@pytest.mark.parametrize("path", SCRIPTS, ids=lambda path: path.stem)
+def test_script(path: Path) -> None:
+    script, blocks = Script(), []
+    for block in path.read_text().strip("\n").split("\n\n"):
+        head = block.partition("\n----")[0]
+        commands = [line for line in head.splitlines() if not line.startswith("#")]
+        output = [line for command in commands for line in script.play(command)]
+        blocks.append("\n".join([head, "----", *(output or ["ok"])]))
+    text = "\n\n".join(blocks) + "\n"
+    if os.environ.get("KVNODE_REWRITE"):
+        path.write_text(text)
+    assert text == path.read_text()
