@@ -77,8 +77,8 @@ def key_of(second: int) -> bytes:
 
 def write_hour(place: str, hours: int, hour: int) -> None:
     archive, rng, small = Archive(open_storage(place)), random.Random(hour), []
-    response = rpc_pb2.WatchResponse()
-    kv = response.events.add(kv={"create_revision": FIRST, "stamp": {"author": "alice"}}).kv
+    response, stamp = rpc_pb2.WatchResponse(), {"author": "alice", "kind": "USER"}
+    kv = response.events.add(kv={"create_revision": FIRST, "stamp": stamp}).kv
     for second in range(hour * HOUR, (hour + 1) * HOUR):
         revision, time_ms = FIRST + second, (START + second) * 1000
         kv.key, kv.value = key_of(second), rng.randbytes(VALUE_BYTES)
