@@ -142,9 +142,10 @@ def restore(options: Options, scale: float) -> Iterator[Figure]:
 
 
 def _restored_mib(place: str, folder: Path) -> tuple[float, float]:
-    """Returns the size of the restored directory, and the most disk space seen in use meanwhile.
+    """Returns the size of the restored database, and the most disk space seen in use meanwhile.
 
-    That includes the temporary files, which have no names.
+    That includes the temporary files, which have no names. It leaves out the log, whose empty
+    segments are the same in every restore, and would hide a difference.
     """
     def mib_of(paths: Iterable[Path]) -> float:
         return sum({(one := path.stat()).st_ino: one.st_blocks for path in paths}.values()) / 2048
@@ -155,10 +156,10 @@ def _restored_mib(place: str, folder: Path) -> tuple[float, float]:
             with suppress(OSError):
                 opened = Path(f"/proc/{process.pid}/fd").iterdir()
                 unnamed = [path for path in opened if not path.stat().st_nlink]
-                peak = max(peak, mib_of([*folder.rglob("*"), *unnamed]))
+                peak = max(peak, mib_of([*folder.glob("**/state/*/*"), *unnamed]))
             time.sleep(0.01)
     assert process.returncode == 0
-    return mib_of(folder.rglob("*")), peak
+    return mib_of(folder.glob("**/state/*/*")), peak
 
 
 def size(options: Options, scale: float) -> Iterator[Figure]:

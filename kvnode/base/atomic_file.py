@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import errno
 import os
+import re
 import stat
 import sys
 from collections.abc import Iterator
@@ -17,6 +18,7 @@ from typing import BinaryIO
 from kvnode.base.safe_paths import Location, closing_fd, locate
 
 PART = ".part"
+_ABANDONED_SECONDS = 600.0
 _NAME_CHARACTERS = 50   # of up to 4 bytes each, so that a unique name fits into 255 bytes
 
 
@@ -68,6 +70,18 @@ def atomic_file(
             raise
         if sync_folder:
             target.sync_folder()
+
+
+def remove_leftovers(path: str | Path, now: float) -> None:
+    """Removes the temporary files that killed writers of a shared file have left, if it can.
+
+    `now` is the Unix time. If a writer was only frozen, it fails, and leaves `path` as it is.
+    """
+    with suppress(OSError), locate(path) as target:
+        pattern = rf"\.{re.escape(target.name[:_NAME_CHARACTERS])}\.[0-9a-f]{{16}}{re.escape(PART)}"
+        for name in filter(re.compile(pattern).fullmatch, os.listdir(target.path.parent)):
+            if now - os.lstat(name, dir_fd=target.folder).st_mtime > _ABANDONED_SECONDS:
+                os.unlink(name, dir_fd=target.folder)
 
 
 @contextmanager

@@ -6,6 +6,7 @@ etcd 3.5, 3.6 and 3.7.
 
 from __future__ import annotations
 
+import time
 from collections.abc import Callable, Iterable
 from contextlib import closing
 from pathlib import Path
@@ -56,9 +57,11 @@ def save(args: Args) -> None:
     kvnode snapshot save --endpoints 10.0.0.1:2379 backup.db
     kvnode snapshot save --data-dir /var/lib/kvnode backup.db       needs no quorum and no login
     """
+    from kvnode.base.atomic_file import remove_leftovers
     from kvnode.client.snapshot_download import save as save_file
 
     (path,) = positional(args, 1, "snapshot save expects one argument <filename>")
+    remove_leftovers(path, time.time())
     if args.data_dir:
         from kvnode.server.offline_snapshot import save_stopped
 

@@ -59,7 +59,7 @@ class Credentials(NamedTuple):
 
     def unused(self, scheme: str) -> dict[str, str]:
         """Returns the fields that are set but have no effect with this scheme, and why."""
-        reasons = {}
+        reasons: dict[str, str] = {}
         if scheme != "https":
             reasons |= dict.fromkeys(TLS_FIELDS, "it needs https://")
         elif self.insecure:

@@ -61,7 +61,7 @@ class RenderedFile:
         except (CallerError, OSError) as error:
             failures.append(f"{self.path} was not updated to revision {revision}: {_cause(error)}")
         try:
-            if self.reload and os.path.exists(self._reload_due):
+            if self.reload and os.path.lexists(self._reload_due):
                 await run_action(_with_path(self.reload, str(self.path)), self.seconds)
                 remove_file(self._reload_due)
         except CommandError as error:

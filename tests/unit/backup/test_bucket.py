@@ -22,9 +22,9 @@ from tests.support.tcp_proxy import Flow, TcpProxy
 
 
 class Link(TcpProxy):
-    """Records the requests. With `loses`, it drops the next response, and keeps the connection."""
+    """Records the requests. It can lose the next response after some bytes, without closing."""
 
-    loses = False
+    loses_after: int | None = None
     sent = b""
 
     async def forward(self, flow: Flow) -> None:
@@ -32,8 +32,10 @@ class Link(TcpProxy):
         while data := await flow.read():
             if flow.lane is self.up:
                 self.sent += data
-            elif self.loses:
-                self.loses, is_lost = False, True
+            elif self.loses_after is not None and not is_lost:
+                self.loses_after -= len(data)
+                if self.loses_after < 0:
+                    self.loses_after, is_lost = None, True
             if not is_lost:
                 await flow.write(data)
 
@@ -62,10 +64,18 @@ def test_each_request_is_repeated_after_a_lost_response(link: Link) -> None:
         (lambda: [*bucket.listing().files], ["b"]),
     ]:
         warnings.clear()
-        link.loses = True
+        link.loses_after = 0
         assert request() == result and "timed out" in warnings[0]
     with pytest.raises(FileNotFoundError):
         bucket.read("a")
+
+
+def test_a_download_that_stops_halfway_is_repeated(link: Link) -> None:
+    warnings: list[str] = []
+    bucket, data = Bucket("s3://backups", warnings.append), random.Random(0).randbytes(200_000)
+    bucket.write("half", data)
+    link.loses_after = 100_000
+    assert bucket.read("half") == data and "timed out" in warnings[0]
 
 
 def test_an_upload_has_the_checksum_that_object_lock_needs(link: Link) -> None:

@@ -9,7 +9,7 @@ from unittest.mock import Mock
 
 import pytest
 
-from kvnode.base.atomic_file import atomic_file
+from kvnode.base.atomic_file import atomic_file, remove_leftovers
 from kvnode.pipeline.exports import private_file
 from kvnode.storage.files import DiskFullError, write_durably
 
@@ -69,3 +69,12 @@ def test_an_error_names_the_file_that_was_asked_for(tmp_path: Path) -> None:
     with pytest.raises(FileNotFoundError) as caught, atomic_file(path, shared=True):
         pass
     assert caught.value.filename == str(path)
+
+
+def test_only_an_abandoned_temporary_file_is_removed(tmp_path: Path) -> None:
+    path = tmp_path / "file"
+    with pytest.raises(FileNotFoundError), atomic_file(path, shared=True) as abandoned:
+        os.utime(abandoned.name, (0, 0))
+        with atomic_file(path, shared=True):
+            remove_leftovers(path, now=86_400)
+    assert os.listdir(tmp_path) == ["file"]

@@ -115,6 +115,16 @@ def test_arguments_that_would_do_harm(store: StoreUnderTest) -> None:
     assert "not a regular file" in store.run(RENDER, 1)
 
 
+@pytest.mark.skipif(os.geteuid() != 0, reason="needs root")
+@pytest.mark.parametrize("link", ["out", ".out.reload"])
+def test_another_users_link_is_not_followed(store: StoreUnderTest, link: str) -> None:
+    os.symlink("victim", link)
+    os.lchown(link, 12, 34)
+    store.run(f"{RENDER} --reload 'touch reloaded'", status=int(link == "out"))
+    assert not Path("victim").exists()
+    assert Path("reloaded").exists() == (link != "out")
+
+
 def test_a_link_the_mode_and_the_owner_stay(store: StoreUnderTest) -> None:
     real = Path("the real one")
     real.write_text("old")
