@@ -78,6 +78,27 @@ func TestPublish(t *testing.T) {
 	wantError(t, err, kvnode.ErrConflict)
 }
 
+func TestCompareNeedsItsTarget(t *testing.T) {
+	client, ctx, key := connect(t, node)
+	operands := []*pb.Compare{ // in the order of their targets
+		{TargetUnion: &pb.Compare_Version{}}, {TargetUnion: &pb.Compare_CreateRevision{}},
+		{TargetUnion: &pb.Compare_ModRevision{}}, {TargetUnion: &pb.Compare_Value{}},
+		{TargetUnion: &pb.Compare_Lease{}}, {},
+	}
+	for right, compare := range operands {
+		for target := range pb.Compare_LEASE + 1 {
+			compare.Key, compare.Target = key, target
+			nested := &pb.RequestOp_RequestTxn{RequestTxn: &pb.TxnRequest{Compare: []*pb.Compare{compare}}}
+			_, err := client.Txn(ctx, &pb.TxnRequest{Failure: []*pb.RequestOp{{Request: nested}}})
+			if int(target) == right {
+				wantError(t, err, nil)
+			} else {
+				wantError(t, err, kvnode.ErrCompare)
+			}
+		}
+	}
+}
+
 func TestStamps(t *testing.T) {
 	client, ctx, key := connect(t, node)
 	keys, second := kvnode.Prefix(t.Name()), []byte(t.Name()+"2")

@@ -44,6 +44,9 @@ const (
 // ErrClosed is returned by calls on a closed Client, and ends a Lease that was closed.
 var ErrClosed = errors.New("kvnode: the client or the lease is closed")
 
+// ErrCompare refuses a transaction that would compare something else than its caller meant.
+var ErrCompare = errors.New("kvnode: a compare needs a Target and the TargetUnion for it")
+
 // ErrLeaseExpired ends a Lease for which no renewal was confirmed within its TTL.
 var ErrLeaseExpired = errors.New("kvnode: the lease was not renewed in time, and may have expired")
 

@@ -3,6 +3,7 @@ package kvnode
 import (
 	"cmp"
 	"context"
+	"fmt"
 	"slices"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
@@ -26,11 +27,47 @@ func (c *Client) DeleteRange(ctx context.Context, r *pb.DeleteRangeRequest) (*pb
 }
 
 // Txn runs a transaction. One without puts and deletes is a read.
+// It returns ErrCompare and sends nothing, unless each compare has the TargetUnion of its Target.
 func (c *Client) Txn(ctx context.Context, r *pb.TxnRequest) (*pb.TxnResponse, error) {
+	if err := checkCompares(r); err != nil {
+		return nil, err
+	}
 	if !writes(r) {
 		return do(ctx, c, kindReadOnlyTxn, r, new(pb.TxnResponse))
 	}
 	return do(ctx, c, kindTxn, r, new(pb.TxnResponse))
+}
+
+// The server takes a missing Target for VERSION, and a missing operand for 0 or an empty value.
+func checkCompares(r *pb.TxnRequest) error {
+	for _, compare := range r.GetCompare() {
+		if !hasOperand(compare) {
+			return fmt.Errorf("%w (%v with %T, for the key %q)",
+				ErrCompare, compare.GetTarget(), compare.GetTargetUnion(), compare.GetKey())
+		}
+	}
+	for _, op := range slices.Concat(r.GetSuccess(), r.GetFailure()) {
+		if err := checkCompares(op.GetRequestTxn()); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func hasOperand(compare *pb.Compare) bool {
+	switch compare.GetTargetUnion().(type) {
+	case *pb.Compare_Version:
+		return compare.Target == pb.Compare_VERSION
+	case *pb.Compare_CreateRevision:
+		return compare.Target == pb.Compare_CREATE
+	case *pb.Compare_ModRevision:
+		return compare.Target == pb.Compare_MOD
+	case *pb.Compare_Value:
+		return compare.Target == pb.Compare_VALUE
+	case *pb.Compare_Lease:
+		return compare.Target == pb.Compare_LEASE
+	}
+	return false
 }
 
 func writes(r *pb.TxnRequest) bool {

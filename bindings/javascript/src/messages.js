@@ -25,8 +25,25 @@ export const WATCH = kind(61, 'Watch', { stream: true });
 const schemas = protobuf.Root.fromJSON(
   JSON.parse(readFileSync(new URL('schemas.json', import.meta.url))));
 
+// The field of a Compare that each target reads.
+const OPERANDS = {
+  VERSION: 'version', CREATE: 'create_revision', MOD: 'mod_revision', VALUE: 'value', LEASE: 'lease',
+};
+
+// The server takes a missing target for VERSION, and a missing operand for 0 or an empty value.
+function checkCompare(compare) {
+  const { target } = compare;
+  if (!Object.hasOwn(OPERANDS, target)) {
+    throw wrongType("a compare's target", `one of ${Object.keys(OPERANDS).join(', ')}`, target);
+  }
+  if (!Object.hasOwn(compare, OPERANDS[target])) {
+    throw new TypeError(`a compare with the target ${target} needs the field ${OPERANDS[target]}`);
+  }
+}
+
 function checked(type, message, name = type.name) {
   const entries = entriesOf(name, message, Object.keys(type.fields));
+  if (type.name === 'Compare') checkCompare(Object.fromEntries(entries));
   for (const { oneof } of type.oneofsArray) {
     if (oneof.filter(one => Object.hasOwn(message, one)).length > 1) {
       throw new TypeError(`${name} may have only one of ${oneof.join(', ')}`);

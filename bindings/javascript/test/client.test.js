@@ -67,7 +67,10 @@ testClient('wrong arguments', async (client, key) => {
     ...[{ ttl: 5 }, 5, 'lease', null, new Map()].map(options => () => client.put(key, '', options)),
     ...['ab', ['ab'], [[key]], [[key, '', '']], { key }].map(pairs => () => client.putBatch(pairs)),
     ...[{ result: 'BIGGER' }, { result: 'toString' }, { version: 1, value: '' }].map(
+      compare => () => txn({ target: 'VERSION', version: 1, ...compare })),
+    ...[{}, { value: 'v' }, { mod_revision: 5 }, { target: 'MOD' }, { target: 'MOD', version: 5 }].map(
       compare => () => txn(compare)),
+    () => client.request('TXN', { failure: [{ request_txn: { compare: [{ key, value: 'v' }] } }] }),
     () => client.get(key, { serializable: 'false' }),
     () => client.delete(key, { prefix: true }),
     () => client.list(['a']),

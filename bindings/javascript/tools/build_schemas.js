@@ -34,7 +34,8 @@ function declareField(field, sent) {
   if (resolvedType) type = isMessage ? declare(resolvedType, sent) : union(resolvedType.values);
   if (repeated) type = `${sent ? 'ReadonlyArray' : 'Array'}<${type}>`;
   else if (isMessage && !sent && !partOf && !['header', 'kv'].includes(name)) type += ' | null';
-  return `${name}${sent || partOf ? '?' : ''}: ${type}`;
+  const optional = (sent || partOf) && field.fullName !== '.etcdserverpb.Compare.target';
+  return `${name}${optional ? '?' : ''}: ${type}`;
 }
 
 const union = values => Object.keys(values).map(name => `'${name}'`).join(' | ');

@@ -33,6 +33,8 @@ await client.put('k', 'v', { ttl: 10 });
 (await client.get('k')).value;
 // @ts-expect-error The field is range_end.
 await client.request('RANGE', { key: 'a', rangeEnd: 'b' });
+// @ts-expect-error A compare needs a target.
+await client.request('TXN', { compare: [{ key: 'k', value: 'v' }] });
 // @ts-expect-error There is no such kind.
 await client.request('GET', {});
 // @ts-expect-error There is no such code.
