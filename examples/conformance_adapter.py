@@ -24,29 +24,32 @@ class Adapter:
 
     async def connect(self, id, endpoints, user, password):
         self.client = kvnode.AsyncClient(endpoints, user=user, password=password, timeout=3600)
-        reply(id, parts=["login", "put_batch", "range", "txn", "lease", "watch"])
+        reply(id, parts=["login", "put_batch", "range", "txn", "lease", "watch", "deadline"])
 
-    async def put(self, id, key, value, lease, prev_kv):
-        done = await self.client.put(b64decode(key), b64decode(value), lease=lease, prev_kv=prev_kv)
+    async def put(self, id, key, value, lease, prev_kv, timeout=None):
+        done = await self.client.put(
+            b64decode(key), b64decode(value), lease=lease, prev_kv=prev_kv, timeout=timeout)
         reply(id, revision=done.revision)
 
-    async def get(self, id, key):
-        kv = await self.client.get(b64decode(key))
+    async def get(self, id, key, timeout=None):
+        kv = await self.client.get(b64decode(key), timeout=timeout)
         reply(id, value=kv.value if kv else None)
 
-    async def put_batch(self, id, puts):
+    async def put_batch(self, id, puts, timeout=None):
         pairs = [(b64decode(put["key"]), b64decode(put["value"])) for put in puts]
-        done = await self.client.put_batch(pairs)
+        done = await self.client.put_batch(pairs, timeout=timeout)
         reply(id, refused=[{"index": item.index, "code": item.code} for item in done.refused])
 
-    async def range(self, id, prefix, serializable):
+    async def range(self, id, prefix, serializable, timeout=None):
         found = await self.client.range(
-            b64decode(prefix), prefix=True, serializable=serializable, keys_only=True)
+            b64decode(prefix), prefix=True, serializable=serializable, keys_only=True,
+            timeout=timeout)
         reply(id, keys=[kv.key for kv in found.kvs])
 
-    async def txn(self, id, key, version, value):
+    async def txn(self, id, key, version, value, timeout=None):
         key, value = b64decode(key), b64decode(value)
-        done = await self.client.txn(kvnode.version(key) == version, then=[kvnode.put(key, value)])
+        done = await self.client.txn(
+            kvnode.version(key) == version, then=[kvnode.put(key, value)], timeout=timeout)
         reply(id, succeeded=done.succeeded, revision=done.revision)
 
     async def lease(self, id, ttl):
@@ -74,6 +77,8 @@ class Adapter:
         reply(id)
 
     async def execute(self, id, op, **fields):
+        if "timeout_ms" in fields:
+            fields["timeout"] = fields.pop("timeout_ms") / 1000
         try:
             await getattr(self, op)(id, **fields)
         except kvnode.UncertainError as error:

@@ -19,8 +19,8 @@ from kvnode.conformance.transcript import Transcript
 
 LINE_BYTES_MAX = 16 << 20
 EXIT_SECONDS = 1.0
-PARTS = "login", "put_batch", "range", "txn", "lease", "watch"
-"""What a binding may leave out. Each but the first is the name of an op."""
+PARTS = "login", "put_batch", "range", "txn", "lease", "watch", "deadline"
+"""What a binding may leave out. Each but the first and the last is the name of an op."""
 Reply = dict[str, Any]
 
 
@@ -64,9 +64,13 @@ class Adapter:
         if not isinstance(parts, list | tuple) or any(part not in PARTS for part in parts):
             raise Violation(Rule.PARTS, f"some of {to_json(PARTS)}", to_json(parts))
 
+    def has(self, part: str) -> bool:
+        """Whether this part or op is required, or the binding has declared it."""
+        return part not in PARTS or part in self.parts
+
     def need(self, part: str) -> None:
         """Errors: Skipped if this is an optional part that the binding has not declared."""
-        if part in PARTS and part not in self.parts:
+        if not self.has(part):
             raise Skipped(part)
 
     def send(self, op: str, **fields: object) -> int:

@@ -43,13 +43,14 @@ RESPONSE_TYPES: dict[int, Any] = {
 
 @dataclass
 class Request:
-    """An item of REQUESTS."""
+    """An item of REQUESTS. The referee sets `response` when the last one has been delivered."""
 
     id: int
     kind: int
     sequence: int = 0
     window: int = 0
     body: bytes = b""
+    response: Response | None = field(default=None, compare=False)
 
     def head(self, unused: int) -> bytes:
         return REQUEST.pack(

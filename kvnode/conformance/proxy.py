@@ -19,7 +19,7 @@ from time import monotonic
 
 from kvnode.base.protocol import Opcode
 from kvnode.conformance import frames
-from kvnode.conformance.frames import Frame
+from kvnode.conformance.frames import Frame, Request
 from kvnode.conformance.referee import Referee, Write
 from kvnode.conformance.rules import Rule, Violation
 from kvnode.conformance.transcript import Transcript
@@ -110,6 +110,7 @@ class Proxy:
         self.listeners: list[asyncio.Server] = []
         self.endpoints: list[str] = []
         self.writes: dict[bytes, Write] = {}
+        self.may_give_up: Callable[[Request], bool] = lambda _: False
 
     async def listen(self, member_ports: list[int]) -> None:
         for member, port in enumerate(member_ports):
@@ -132,8 +133,9 @@ class Proxy:
         self, member: int, port: int, reader: asyncio.StreamReader, writer: asyncio.StreamWriter
     ) -> None:
         number = len(self.connections) + 1
+        referee = Referee(self.writes, lambda request: self.may_give_up(request))
         connection = Connection(
-            number, member, writer, Referee(self.writes), self.transcript, self.piece_seconds)
+            number, member, writer, referee, self.transcript, self.piece_seconds)
         self.connections.append(connection)
         self.transcript.add(f"#{number} opened", f"to member {member + 1}")
         self.transcript.start(self._relay_binding(connection, reader, port))

@@ -8,6 +8,7 @@ Invariant: no case makes the same write twice. So an equal body means that a wri
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from dataclasses import dataclass, replace
 from typing import Any
 
@@ -33,9 +34,15 @@ class Write:
 
 
 class Referee:
-    """Follows one connection. All connections of a binding share `writes`, by body."""
+    """Follows one connection. All connections of a binding share `writes`, by body.
 
-    def __init__(self, writes: dict[bytes, Write]) -> None:
+    `may_give_up` tells the writes that the binding may count as seen without a response.
+    """
+
+    def __init__(
+        self, writes: dict[bytes, Write], may_give_up: Callable[[Request], bool] = lambda _: False
+    ) -> None:
+        self.may_give_up = may_give_up
         self.writes = writes
         self.pending: dict[int, Request] = {}
         self.limits = HelloOk()
@@ -52,6 +59,7 @@ class Referee:
                 self._on_answered(self.pending.pop(response.id), response)
 
     def _on_answered(self, request: Request, response: Response) -> None:
+        request.response = response
         if request.kind in WRITES:
             write = self.writes[request.body]
             write.answered = True
@@ -90,7 +98,7 @@ class Referee:
     def _check_write(self, frame: Frame, request: Request) -> None:
         write = self.writes.pop(request.body, None)
         if write is None or not write.unrefused_attempts:
-            write = Write(frame.session, request.sequence)
+            write = Write(frame.session, request.sequence, answered=self.may_give_up(request))
         elif not write.sequence:
             raise Violation(Rule.NO_SESSION, "a session and a sequence in the first attempt", frame)
         elif (write.session, write.sequence) != (frame.session, request.sequence):

@@ -10,6 +10,8 @@ class Rule(Enum):
 
     ADAPTER = "The adapter", 0, "It writes each reply as one line of JSON", "docs/conformance.md"
     PARTS = "Optional parts", 0, "The reply to `connect` may list them", "docs/conformance.md"
+    DEADLINE = "The adapter", 0, (
+        "A call must end after its deadline, and after `close`."), "docs/conformance.md"
     ONE_FRAME = "Messages", 0, "Each message is one ZeroMQ frame, and starts with a 32-byte header."
     WELL_FORMED = "Messages", 0, (
         "A message is malformed if its magic is wrong, a length extends past its end, or bytes "
@@ -86,6 +88,7 @@ class Rule(Enum):
         "If the connection is lost or a response is late, the client reconnects to any member and "
         "resumes the session in HELLO.")
     RESEND = "Sessions", 4, "It resends every pending write with the same sequence, kind and body."
+    ONCE = "Sessions", 5, "A sequence is never executed twice."
     APPLIED = "Sessions", 5, (
         "Report this as an outcome of its own, with the revision: neither as a refusal nor as "
         "unknown.")
@@ -97,6 +100,8 @@ class Rule(Enum):
         "sequence to find out.")
     FINAL = "Sessions", 7, "A refusal with state bit 8 is final"
     IN_DOUBT = "Sessions", 7, "Any other refusal says nothing about an earlier attempt"
+    OUTCOME = "Sessions", 0, (
+        "A binding tells its caller one of these, and never turns one into another.")
     DOUBT = "Sessions", 0, (
         "An attempt is *in doubt* if it was sent and got no response, or a code marked *maybe*.")
     BRANCH = "Sessions", 0, (
@@ -137,4 +142,4 @@ class Violation(Exception):
 
 def labelled(label: str, text: str) -> str:
     """Formats `text` as a column to the right of `label`."""
-    return label.ljust(10) + text.replace("\n", "\n" + " " * 10)
+    return f"{label:9} " + text.replace("\n", "\n" + " " * 10)

@@ -31,17 +31,17 @@ def assert_conforms(*adapter: object) -> None:
     assert run(["conformance", "--", *map(str, adapter)]) == 0
 
 
-@pytest.mark.clients(seconds=120)
+@pytest.mark.clients(seconds=240)
 def test_python_conforms() -> None:
     assert_conforms(sys.executable, ROOT / "examples" / "conformance_adapter.py")
 
 
-@pytest.mark.clients(seconds=120)
+@pytest.mark.clients(seconds=240)
 def test_javascript_conforms(javascript: Path) -> None:
     assert_conforms("node", javascript / "tools" / "adapter.js")
 
 
-@pytest.mark.clients(seconds=180)
+@pytest.mark.clients(seconds=240)
 def test_go_conforms(tmp_path: Path) -> None:
     assert_conforms(need(programs.go_binding, "./internal/adapter", tmp_path))
 

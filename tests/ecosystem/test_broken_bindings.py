@@ -42,6 +42,7 @@ class ImpatientTranscript(Transcript):
 
 
 REQUEUE = "this.#unsent = new Set(this.#requests.values());"
+MIXED = "mixed/random-calls"
 BUGS = {
     "matches responses by order": Bug(
         "framing/response-order", Rule.ANY_ORDER,
@@ -168,6 +169,24 @@ BUGS = {
         "unknown/opcode", Rule.UNKNOWN_OPCODE, "case Opcode.ERROR:", "case 15: break; default:"),
     "reads the opcode with the flags": Bug(
         "unknown/flags", Rule.UNKNOWN_FLAGS, "readUInt8(4)", "readUInt32LE(4)", "command 2"),
+    "reports a write as not done at its deadline": Bug(
+        MIXED, Rule.OUTCOME, "const inDoubt =", "const inDoubt = error.code !== Code.TIMEOUT &&"),
+    "reports an unsent write as unknown": Bug(
+        MIXED, Rule.OUTCOME, "const inDoubt =",
+        "const inDoubt = (error.code === Code.TIMEOUT && request.kind.write) ||"),
+    "sends a write after its deadline": Bug(
+        MIXED, Rule.OUTCOME, "const expire = () => this.#giveUp(request, ",
+        "const expire = () => (request.connection ? this.#giveUp.bind(this, request) "
+        ": request.fail)("),
+    "forgets its doubt after a code that says again": Bug(
+        MIXED, Rule.OUTCOME, "this.#lastFailure = error.message;",
+        "if (!MAYBE.has(code) && !evicted) request.attemptsInDoubt = 0;"),
+    "reopens only its first watch": Bug(
+        MIXED, Rule.RESUME, REQUEUE, "{" + REQUEUE + "[...this.#unsent].filter(one => "
+        "one.kind.stream && one.deadline._destroyed).slice(1)"
+        ".forEach(one => this.#unsent.delete(one)) }", "revision"),
+    "renews a lease only once": Bug(
+        MIXED, Rule.RENEW, "this.#wait(this.#renewAt);", "this.#wait(Infinity);"),
 }
 Judge = Callable[[str, Path, str], None]
 

@@ -10,10 +10,18 @@ const reply = (id, fields) => console.log(JSON.stringify({ id, ...fields }));
 let client;
 const watches = new Map(), leases = new Map();
 
+// Only `request` takes a timeout. The other methods call it before they first wait.
+let timeout;
+class TimedClient extends Client {
+  request(name, message, ms = timeout) {
+    return super.request(name, message, ms);
+  }
+}
+
 const operations = {
   async connect({ endpoints, user, password }) {
-    client = new Client(endpoints, { user, password, timeout: 3_600_000 });
-    return { parts: ['login', 'put_batch', 'range', 'txn', 'lease', 'watch'] };
+    client = new TimedClient(endpoints, { user, password, timeout: 3_600_000 });
+    return { parts: ['login', 'put_batch', 'range', 'txn', 'lease', 'watch', 'deadline'] };
   },
   async put({ key, value, lease, prev_kv }) {
     const put = { key: bytes(key), value: bytes(value), lease, prev_kv };
@@ -63,10 +71,12 @@ const operations = {
 
 for await (const line of createInterface({ input: process.stdin })) {
   const command = JSON.parse(line);
+  timeout = command.timeout_ms;
   operations[command.op](command).then(
     fields => reply(command.id, fields),
     ({ message, code, revision, succeeded }) => reply(
       command.id, { error: message, code, succeeded, revision: revision && Number(revision) }),
   );
+  timeout = undefined;
 }
 process.exit();

@@ -9,6 +9,7 @@ import (
 	"log"
 	"os"
 	"sync"
+	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 
@@ -25,6 +26,7 @@ type command struct {
 	Serializable        bool
 	PrevKv              bool  `json:"prev_kv"`
 	StartRevision       int64 `json:"start_revision"`
+	TimeoutMs           int64 `json:"timeout_ms"`
 	Puts                []*pb.PutRequest
 }
 
@@ -50,6 +52,11 @@ func reply(id int, fields object, err error) {
 }
 
 func run(ctx context.Context, client *kvnode.Client, c command) (object, error) {
+	if c.TimeoutMs > 0 {
+		var cancel context.CancelFunc
+		ctx, cancel = context.WithTimeout(ctx, time.Duration(c.TimeoutMs)*time.Millisecond)
+		defer cancel()
+	}
 	switch c.Op {
 	case "put":
 		put := &pb.PutRequest{Key: c.Key, Value: c.Value, Lease: c.Lease, PrevKv: c.PrevKv}
@@ -140,7 +147,7 @@ func main() {
 		switch c.Op {
 		case "connect":
 			client, err = kvnode.New(c.Config)
-			parts := []string{"login", "put_batch", "range", "txn", "lease", "watch"}
+			parts := []string{"login", "put_batch", "range", "txn", "lease", "watch", "deadline"}
 			reply(c.ID, object{"parts": parts}, err)
 		case "cancel":
 			cancels[c.Watch]()

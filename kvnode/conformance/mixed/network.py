@@ -1,0 +1,211 @@
+"""Gives each attempt of a request the fault that was drawn for it.
+
+A *label* names a request through all its attempts. It is the tag in a write's value, such as
+`<17>`, the key of a get, or else the kind. A *script* lists the faults for a label's next attempts.
+
+Invariant: scripts are finite, so a correct binding always finishes.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import re
+from collections import defaultdict, deque
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from dataclasses import replace
+from random import Random
+from typing import NamedTuple
+
+from kvnode.base.codes import AGAIN, MAYBE, Code, Kind
+from kvnode.base.protocol import Opcode, State
+from kvnode.conformance import faults
+from kvnode.conformance.frames import Frame, Request, Response
+from kvnode.conformance.proxy import Connection, Message
+from kvnode.proto.rpc_pb2 import RangeRequest
+
+Label = bytes | int
+REFUSALS = Code.NO_SPACE, Code.TOO_MANY_REQUESTS, Code.PERMISSION_DENIED, Code.REQUEST_TOO_LARGE
+LEAVING_SECONDS = 1.5
+_TAG = re.compile(rb"<[0-9]+>")
+
+
+def label_of(request: Request) -> Label:
+    if request.kind == Kind.RANGE:
+        read = RangeRequest.FromString(request.body)
+        return request.kind if read.range_end else read.key
+    tag = request.kind in (Kind.PUT, Kind.PUT_BATCH, Kind.TXN) and _TAG.search(request.body)
+    return tag[0] if tag else request.kind
+
+
+class Step(NamedTuple):
+    """One fault of a script. `act` gets the message, the item in it, and `code`."""
+
+    on_request: bool
+    act: Callable[[Message, Request | Response, int], None]
+    code: int = 0
+
+
+class Network:
+    """A fault for the proxy. `session_lost` says that this round has ended or evicted a session."""
+
+    def __init__(self, seed: int) -> None:
+        self.attempts: dict[Label, list[Request]] = defaultdict(list)
+        self.scripts: dict[Label, deque[Step]] = {}
+        self.session = 0
+        self.session_lost = False
+        self._random = Random(seed)
+        self._hello_faults: list[int] = []      # a code refuses HELLO, and 0 loses HELLO_OK
+        self._frozen: set[Connection] = set()
+        self._evicted: set[tuple[int, int]] = set()                 # session and sequence
+        self._stream_ends: dict[tuple[Connection, int], int] = {}   # the code that each will get
+        self._held: list[tuple[Connection, Response]] | None = None
+
+    # --- planning ---------------------------------------------------------------------------------
+
+    def plan(self, random: Random, label: Label, write: bool = False, waits: bool = False) -> None:
+        """Draws a script. `waits`: the caller has no short deadline."""
+        self.scripts[label] = deque(
+            self._draw(random, label, write, waits) for _ in range(random.randint(1, 3)))
+        if isinstance(label, bytes) and random.random() < 0.4:
+            self.scripts[label][-1] = Step(True, self._refuse, random.choice(REFUSALS))
+
+    def _draw(self, random: Random, label: Label, write: bool, waits: bool) -> Step:
+        again, maybe = random.choice(sorted(AGAIN)), random.choice(sorted(MAYBE & AGAIN))
+        weights = {
+            Step(True, self._cut): 4, Step(False, self._cut): 8, Step(False, self._freeze): 1,
+            Step(False, self._cut_twice, random.choice([0, again])): 3,
+            Step(False, self._leave): 2, Step(False, self._end_with_error, maybe): 2,
+        }
+        if label == Kind.WATCH:
+            weights[Step(False, self._end_stream, random.choice([Code.NO_LEADER, maybe]))] = 10
+        else:
+            weights |= {Step(True, self._refuse, again): 8, Step(False, self._refuse, maybe): 6}
+        if write:
+            weights[Step(True, self._evict)] = 2
+            weights[Step(False, self._refuse, random.choice(sorted(MAYBE - AGAIN)))] = 2
+        if write and waits:     # Without a caller, nothing would notice that the credit stays used.
+            weights[Step(False, self._remove)] = 1
+        return random.choices(list(weights), list(weights.values()))[0]
+
+    def start_round(self) -> None:
+        """Forgets the attempts whose labels will be used again."""
+        self.session_lost = False
+        for label in list(self.attempts):
+            if not (isinstance(label, bytes) and _TAG.fullmatch(label)):
+                del self.attempts[label]
+
+    def refusals(self, label: Label) -> list[Response]:
+        """Returns the delivered refusals after which a binding may give up."""
+        ignored = AGAIN | {Code.OK, Code.APPLIED, Code.OUTCOME_UNKNOWN, Code.CANCELLED}
+        return [one.response for one in self.attempts[label]
+                if one.response and one.response.code not in ignored]
+
+    @contextmanager
+    def holding(self) -> Iterator[None]:
+        """Holds back the responses to gets and writes for a while."""
+        self._held = held = []
+        yield
+        self._held = None
+        for connection, response in held:
+            connection.deliver(Frame(Opcode.RESPONSES, responses=[response]))
+
+    # --- each message -----------------------------------------------------------------------------
+
+    def __call__(self, message: Message) -> None:
+        connection, frame = message.connection, message.frame
+        pending = connection.referee.pending
+        self.session = frame.session or self.session
+        for request in frame.requests:
+            self.attempts[label_of(request)].append(pending[request.id])
+        if connection in self._frozen:
+            faults.drop(message)
+        elif frame.items:
+            frame.responses = self._regrouped(frame.responses)
+            for item in frame.items:
+                if item.id in pending and not message.withheld:
+                    self._on_item(message, item, pending[item.id])
+            message.withheld |= not frame.items
+        elif self._hello_faults:
+            self._on_handshake(message)
+
+    def _on_item(self, message: Message, item: Request | Response, request: Request) -> None:
+        label = label_of(request)
+        script = self.scripts.get(label)
+        if isinstance(item, Response) and item.code == Code.CANCELLED:
+            item.code = self._stream_ends.pop((message.connection, item.id), item.code)
+        elif message.from_binding and (message.frame.session, request.sequence) in self._evicted:
+            self._refuse(message, item, Code.OUTCOME_UNKNOWN)
+        elif script and script[0].on_request == message.from_binding:
+            step = script.popleft()
+            step.act(message, item, step.code)
+        elif self._held is not None and isinstance(item, Response) and isinstance(label, bytes):
+            self._remove(message, item)
+            self._held.append((message.connection, item))
+
+    def _on_handshake(self, message: Message) -> None:
+        code = self._hello_faults[-1]
+        if message.frame.opcode == (Opcode.HELLO if code else Opcode.HELLO_OK):
+            self._hello_faults.pop()
+            self._frozen.add(message.connection)
+            fault = faults.refuse(code) if code else faults.drop_and_cut
+            fault(message)
+
+    def _regrouped(self, responses: list[Response]) -> list[Response]:
+        """Splits some messages of streams, and shuffles all. Those with one id keep their order."""
+        by_id: dict[int, deque[Response]] = defaultdict(deque)
+        for one in responses:
+            if one.state & State.MORE and len(one.body) > 1 and self._random.random() < 0.3:
+                at = self._random.randrange(1, len(one.body))
+                by_id[one.id].append(replace(one, state=one.state | State.PART, body=one.body[:at]))
+                one.body = one.body[at:]
+            by_id[one.id].append(one)
+        order = [number for number, parts in by_id.items() for _ in parts]
+        self._random.shuffle(order)
+        return [by_id[number].popleft() for number in order]
+
+    # --- the steps of scripts ---------------------------------------------------------------------
+
+    def _remove(self, message: Message, item: Request | Response, code: int = 0) -> None:
+        frame = message.frame
+        frame.requests = [one for one in frame.requests if one is not item]
+        frame.responses = [one for one in frame.responses if one is not item]
+
+    def _refuse(self, message: Message, item: Request | Response, code: int) -> None:
+        self._remove(message, item)
+        message.connection.deliver(Frame(Opcode.RESPONSES, responses=[Response(item.id, code)]))
+
+    def _evict(self, message: Message, item: Request | Response, code: int) -> None:
+        assert isinstance(item, Request)
+        self.session_lost = True
+        self._evicted.add((message.frame.session, item.sequence))
+        self._refuse(message, item, Code.OUTCOME_UNKNOWN)
+
+    def _freeze(self, message: Message, item: Request | Response, code: int) -> None:
+        """Lets nothing pass from this item on. Of a split message, the first part still arrives."""
+        if isinstance(item, Response):
+            responses = message.frame.responses
+            if passing := responses[: responses.index(item) + bool(item.state & State.PART)]:
+                message.connection.deliver(Frame(Opcode.RESPONSES, responses=passing))
+        self._frozen.add(message.connection)
+        faults.drop(message)
+
+    def _cut(self, message: Message, item: Request | Response, code: int) -> None:
+        self._freeze(message, item, code)
+        message.connection.cut()
+
+    def _cut_twice(self, message: Message, item: Request | Response, code: int) -> None:
+        self._cut(message, item, code)
+        self._hello_faults.append(code)
+
+    def _end_with_error(self, message: Message, item: Request | Response, code: int) -> None:
+        self._freeze(message, item, code)
+        message.connection.deliver(Frame(Opcode.ERROR, body=code.to_bytes(4, "little")))
+
+    def _leave(self, message: Message, item: Request | Response, code: int) -> None:
+        message.connection.deliver(Frame(Opcode.LEAVING))
+        asyncio.get_running_loop().call_later(LEAVING_SECONDS, message.connection.cut)
+
+    def _end_stream(self, message: Message, item: Request | Response, code: int) -> None:
+        self._stream_ends[message.connection, item.id] = code
+        message.connection.forward(Frame(Opcode.CANCEL, body=item.id.to_bytes(4, "little")))
