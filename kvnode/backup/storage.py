@@ -67,8 +67,8 @@ def open_storage(place: str, warn: _Warn = _log.warning) -> Storage:
 class Folder:
     """A local folder.
 
-    The name of a file is never parsed by pathlib. That interns it, and Python 3.12 keeps interned
-    strings for ever. An archiver has a new name every second.
+    The name of a file is never parsed by pathlib. That interns it, and early releases of Python
+    3.12 keep interned strings for ever. An archiver has a new name every second.
     """
 
     def __init__(self, path: str) -> None:

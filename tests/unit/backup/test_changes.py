@@ -153,7 +153,7 @@ def test_prune_needs_no_space(
 
 @pytest.mark.skipif(sys.version_info < (3, 12), reason="3.11 interns more, but frees it")
 def test_no_name_of_a_file_is_interned(archive: Archive, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Python 3.12 would never free it."""
+    """Early releases of Python 3.12 would never free it."""
     interned = []
     monkeypatch.setattr("sys.intern", lambda text: interned.append(text) or text)
     name = add_file(archive, 1, 1).name

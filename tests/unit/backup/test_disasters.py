@@ -152,7 +152,7 @@ def test_the_old_site_returns_after_a_standby_has_taken_over(tmp_path: Path) -> 
 
     archive_a_write(old, "both")
     shutil.copytree(old.data_dir, tmp_path / "copy", ignore=shutil.ignore_patterns("run"))
-    assert run(["recover", "--yes", str(old.data_dir)]) == 0
+    assert run(["recover", "--yes", "--force", str(old.data_dir)]) == 0
     standby, wanted = archive_a_write(old, "standby")
     assert restored(archive) == wanted
     shutil.rmtree(old.data_dir)
