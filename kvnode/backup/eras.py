@@ -64,9 +64,9 @@ def repeated_times(eras: list[Era]) -> list[tuple[int, int]]:
     """Returns the first and the last time of each span that occurred twice."""
     spans = set()
     for earlier, later in combinations(eras, 2):
-        is_leap = earlier.end_ms - later.start_ms > CLOCK_LEAP_MS
-        start_ms = max(earlier.start_ms, later.start_ms)
-        end_ms = min(earlier.end_ms, later.end_ms) if is_leap else earlier.end_ms
+        start_ms, end_ms = later.start_ms, earlier.end_ms
+        if end_ms - start_ms > CLOCK_LEAP_MS:       # Only the times that both eras cover count.
+            start_ms, end_ms = max(start_ms, earlier.start_ms), min(end_ms, later.end_ms)
         if start_ms <= end_ms:
             spans.add((start_ms, end_ms))
     return sorted(spans)
