@@ -6,6 +6,7 @@ Invariant: a reader sees the old contents or the new ones, also after a power cu
 from __future__ import annotations
 
 import errno
+import fcntl
 import os
 import re
 import stat
@@ -18,7 +19,6 @@ from typing import BinaryIO
 from kvnode.base.safe_paths import Location, closing_fd, locate
 
 PART = ".part"
-_ABANDONED_SECONDS = 600.0
 _NAME_CHARACTERS = 50   # of up to 4 bytes each, so that a unique name fits into 255 bytes
 
 
@@ -54,14 +54,17 @@ def atomic_file(
         temporary = target.beside(name)
         try:
             with open(temporary.path, "xb", opener=lambda _, flags: temporary.open(flags)) as file:
+                with suppress(OSError):     # for `remove_leftovers`; not every file system can
+                    fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
                 if keep_access and status:
                     _copy_access(target, file.fileno(), mode)
                 elif mode is not None:
                     os.fchmod(file.fileno(), mode)
                 yield file
                 if not file.closed:
-                    sync_and_close(file)
-            os.replace(name, target.name, src_dir_fd=target.folder, dst_dir_fd=target.folder)
+                    file.flush()
+                    os.fsync(file.fileno())
+                os.replace(name, target.name, src_dir_fd=target.folder, dst_dir_fd=target.folder)
         except BaseException as error:
             with suppress(OSError):
                 os.unlink(name, dir_fd=target.folder)
@@ -72,15 +75,16 @@ def atomic_file(
             target.sync_folder()
 
 
-def remove_leftovers(path: str | Path, now: float) -> None:
+def remove_leftovers(path: str | Path) -> None:
     """Removes the temporary files that killed writers of a shared file have left, if it can.
 
-    `now` is the Unix time. If a writer was only frozen, it fails, and leaves `path` as it is.
+    A live writer holds a lock on its file. If it has none yet, it fails, and `path` is unchanged.
     """
     with suppress(OSError), locate(path) as target:
         pattern = rf"\.{re.escape(target.name[:_NAME_CHARACTERS])}\.[0-9a-f]{{16}}{re.escape(PART)}"
         for name in filter(re.compile(pattern).fullmatch, os.listdir(target.path.parent)):
-            if now - os.lstat(name, dir_fd=target.folder).st_mtime > _ABANDONED_SECONDS:
+            with suppress(OSError), closing_fd(target.beside(name).open(os.O_NONBLOCK)) as fd:
+                fcntl.flock(fd, fcntl.LOCK_SH | fcntl.LOCK_NB)
                 os.unlink(name, dir_fd=target.folder)
 
 

@@ -6,7 +6,6 @@ etcd 3.5, 3.6 and 3.7.
 
 from __future__ import annotations
 
-import time
 from collections.abc import Callable, Iterable
 from contextlib import closing
 from pathlib import Path
@@ -61,7 +60,7 @@ def save(args: Args) -> None:
     from kvnode.client.snapshot_download import save as save_file
 
     (path,) = positional(args, 1, "snapshot save expects one argument <filename>")
-    remove_leftovers(path, time.time())
+    remove_leftovers(path)
     if args.data_dir:
         from kvnode.server.offline_snapshot import save_stopped
 

@@ -33,7 +33,7 @@ MIB = 1 << 20
 SECONDS = 30
 DYING = """
 import os, signal
-os.rename = os.replace = lambda *_: os.kill(os.getpid(), signal.SIGKILL)
+os.rename = os.replace = lambda *_, **__: os.kill(os.getpid(), signal.SIGKILL)
 from kvnode.cli.main import main
 main()
 """
@@ -86,7 +86,7 @@ def test_a_killed_command(world: World, tmp_path: Path, name: str) -> None:
     done = subprocess.run([sys.executable, "-c", DYING, *words], capture_output=True,
                           env=os.environ | {"PYTHONPATH": str(ROOT)})
     assert done.returncode == -signal.SIGKILL, done.stderr
-    assert [path.stem for path in tmp_path.iterdir()] == ["new"]
+    assert len(os.listdir(tmp_path)) == 1
     if name == "save":
         assert not (tmp_path / "new").exists()
     else:

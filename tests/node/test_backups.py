@@ -13,6 +13,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
+from obstore.store import from_url
 from pyrage import x25519
 
 from kvnode import pipeline
@@ -168,7 +169,8 @@ def test_an_encrypted_archive_in_s3_restores_and_rolls_back_but_shows_nothing(
         assert [kv.key for kv in client.range("", prefix=True).kvs] == [b"/other", *shop]
     with Node(tmp_path / "restored") as node, Client(node.endpoint, timeout=60) as client:
         assert [kv.key for kv in client.range("", prefix=True).kvs] == shop
-    names = [row["path"] for page in archive.storage.store.list() for row in page]
+    bucket = from_url(place, client_options={"allow_http": True})
+    names = [row["path"] for page in bucket.list() for row in page]
     assert {name.rpartition(".")[2] for name in names} == {"age", "json"}
     for name in names:
         assert not re.search(rb"secret|shop|127\.0\.0", name.encode() + archive.storage.read(name))

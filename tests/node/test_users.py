@@ -95,7 +95,7 @@ def test_native_clients_log_in(server: AuthNode) -> None:
     refused(Code.PERMISSION_DENIED, server.client(), "x")
     refused(Code.AUTH_FAILED, server.client(password="wrong"))
     refused(Code.AUTH_FAILED, server.client("eve"))
-    refused(Code.USER_EMPTY, server.client(""))
+    refused(Code.USER_EMPTY, server.client("", password=""))
     refused(Code.INVALID_AUTH_TOKEN, Client(server.node.endpoint, token="x"))
 
 

@@ -74,7 +74,7 @@ def test_an_error_names_the_file_that_was_asked_for(tmp_path: Path) -> None:
 def test_only_an_abandoned_temporary_file_is_removed(tmp_path: Path) -> None:
     path = tmp_path / "file"
     with pytest.raises(FileNotFoundError), atomic_file(path, shared=True) as abandoned:
-        os.utime(abandoned.name, (0, 0))
+        abandoned.close()
         with atomic_file(path, shared=True):
-            remove_leftovers(path, now=86_400)
+            remove_leftovers(path)
     assert os.listdir(tmp_path) == ["file"]

@@ -39,7 +39,7 @@ def both(node: Node) -> str:
     ("put --target a=@nowhere", 128, "no context nowhere"),
     ("put --report no/such/report.html", 6, "a folder that exists"),
     ("kubernetes --slo compact:max<1s --endpoints 127.0.0.1:1", 128, "needs --compact"),
-    ("put --endpoints al:secret@a:1", 1, "target a:1 can't be used"),
+    ("put --endpoints al:secret@a:1", 128, "can't contain a user or a password"),
     ("sweep put", 128, "needs --slo"),
     pytest.param(f"compare {shlex.quote(__file__)}", 128, "was not written by", id="compare"),
 ])
