@@ -17,7 +17,7 @@ import msgspec
 
 from kvnode.base.limits import PIPELINE_RUN_BYTES
 from kvnode.pipeline.errors import OptionError, Problem, SourceError, place
-from kvnode.pipeline.formats.tree import DocumentError, Entry, Layers, Map
+from kvnode.pipeline.formats.tree import DocumentError, Entry, Layers, List, Map
 from kvnode.pipeline.keys import key_below, printable
 from kvnode.pipeline.progress import Progress, no_progress
 from kvnode.pipeline.spool import Spool, key_of, merge_runs
@@ -82,6 +82,7 @@ class Collector:
         self._record_bytes_max = record_bytes_max
         self._keeps_layers = override or for_schema
         self._allowance_bytes = _EXPANSION_BYTES
+        self._lists: dict[bytes, Entry] = {}    # the place of each list, by its name
         self._run: list[Record] = []
         self._run_bytes = 0
         self._spool = Spool(list[Record])
@@ -117,6 +118,15 @@ class Collector:
             self.layered_files.add(self.file)
             self.layers.add(layer)
 
+    def claim_list(self, name: bytes, entry: Entry) -> bool:
+        """Reports a second list of this name, and returns False for it. Their items would mix."""
+        if not self.override and (earlier := self._lists.get(name)):
+            key = key_below(self.prefix, name)
+            self.reject_duplicate(f"the list {printable(key)}", earlier, entry)
+            return False
+        self._lists[name] = entry._replace(value=List())
+        return True
+
     def add(self, name: bytes, value: bytes, line: int = 0, column: int = 0) -> None:
         """Adds a record by its name below the prefix."""
         self.add_key(name and key_below(self.prefix, name), value, line, column)
@@ -144,9 +154,12 @@ class Collector:
         """Reports a key or a name that is given twice."""
         places = (place(self.file_names[one.file], one.line, one.column)
                   for one in (earlier, later))
+        advice = "remove one, or let the later one win with --override"
+        if isinstance(earlier.value, List) and isinstance(later.value, List):
+            advice = "lists are never joined, so move all items into one of them"
         self.contents.problems.append(Problem(
             self.file_names[later.file], later.line, f"{what} is given twice, at "
-            f"{' and '.join(places)}; remove one, or let the later one win with --override"))
+            f"{' and '.join(places)}; {advice}"))
 
     def unreadable(self, path: str, reason: str) -> None:
         """Reports a file or folder that cannot be read."""

@@ -25,6 +25,8 @@ _SPRING_PROFILE = re.compile(rb"^[ \t]*spring\.(config\.activate\.|profiles[ \t]
 _SPRING_SEPARATOR = re.compile(rb"^[#!]---[ \t\r]*$", re.MULTILINE)
 _LONG_SPACE = re.compile(r"[^\S\r\n]{500}")
 """The time that the parser of .env takes grows with the square of a run of spaces."""
+_SINGLE_QUOTED = re.compile(r"[^=]*=[^\S\r\n]*'((?:\\.|[^'\\])*+)'", re.DOTALL)
+"""The parser makes one backslash of two in such a value. Shells, Compose and Node keep both."""
 
 
 def read_env(data: bytes, folder: bytes, out: Collector) -> None:
@@ -41,7 +43,9 @@ def read_env(data: bytes, folder: bytes, out: Collector) -> None:
         line += text.removesuffix(text.lstrip()).count("\n")    # it includes earlier blank lines
         if binding.key is not None and binding.value is not None:
             out.charge(len(folder), line)
-            out.add(folder + encode(binding.key), encode(binding.value), line)
+            quoted = _SINGLE_QUOTED.match(text)
+            value = quoted[1].replace("\\'", "'") if quoted else binding.value
+            out.add(folder + encode(binding.key), encode(value), line)
         elif binding.error or binding.key is not None:
             out.reject(line, "expected NAME=VALUE; check the = and the quotes", encode(text))
 

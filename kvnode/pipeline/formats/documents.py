@@ -122,7 +122,7 @@ def _json_places(text: str) -> Iterator[tuple[int, int]]:
 
 
 def _parse_toml(text: str, out: Collector) -> Any:
-    """Integers and dates lose their spelling."""
+    """Integers and dates lose their spelling, and floats their underscores."""
     def build(value: Any, line: int) -> Any:
         if isinstance(value, dict):
             return _map([entry(name, line, item) for name, item in value.items()], out)
@@ -140,8 +140,7 @@ def _parse_toml(text: str, out: Collector) -> Any:
         return Entry(name, out.file, line, 0, build(item, line))
 
     def parse_float(text: str) -> Any:
-        number = unquoted(text.replace("_", ""))
-        return text if isinstance(number, str) else number._replace(text=text)
+        return unquoted(text.replace("_", ""))
 
     if deep := _TOML_DEEP_NAME.search(text):
         raise DocumentError(text.count("\n", 0, deep.start()) + 1, _TOO_DEEP)

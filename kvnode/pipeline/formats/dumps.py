@@ -34,10 +34,12 @@ class _EtcdEntry(msgspec.Struct):
 
 
 def read_consul(data: bytes, out: Collector) -> None:
-    """Reads Consul's export."""
+    """Reads Consul's export. The empty entries that mark folders are left out."""
     items = _decode(data, list[msgspec.Raw], "an export of Consul", 1, out)
     for line, entry in _entries(data, items or [], _ConsulEntry, out):
         name = entry.key.encode()
+        if name.endswith(b"/") and not entry.value:
+            continue
         if entry.flags:
             out.warn(line, f"the flags of {printable(name)} are dropped, because keys have none")
         _add(name, entry.value or b"", line, out)

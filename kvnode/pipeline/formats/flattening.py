@@ -40,6 +40,8 @@ def _add_entries(tree: Map, folder: bytes, depth: int | None, shape: Shape, out:
 def _add_entry(entry: Entry, name: bytes, depth: int | None, shape: Shape, out: Collector) -> None:
     value = entry.value
     out.charge(len(name), entry.line)
+    if isinstance(value, List) and value.entries and not out.claim_list(name, entry):
+        return
     if isinstance(value, Map):
         depth = 0 if value.is_document else depth
         too_deep = depth is not None and shape.json_depth is not None and depth >= shape.json_depth

@@ -10,7 +10,9 @@ import pytest
 import yaml
 
 from kvnode.pipeline import Files, SourceError
-from tests.unit.pipeline.reading import pairs, read, write_files
+from kvnode.pipeline.collector import Record
+from kvnode.pipeline.formats.writing import encode_document
+from tests.unit.pipeline.reading import pairs, read, read_text, write_files
 from tests.unit.pipeline.store import StoreUnderTest, on_one_store
 
 TEXT = "a: {l: [x, {y: 1}], e: {}, n: [], d: {z: True}}"
@@ -144,3 +146,23 @@ def test_an_export_gives_lists_back(store: StoreUnderTest, format: str) -> None:
     store.run(f"export --prefix /p/ --lists numbered -o out.{format}")
     assert yaml.safe_load(Path(f"out.{format}").read_text()) == {
         "l": ["a", ["b"], *"cdefghijk"], "m": {"1": "a"}}
+
+
+@pytest.mark.parametrize("lists", ["json", "numbered"])
+@pytest.mark.parametrize("format", ["yaml", "json"])
+def test_an_export_gives_plain_values_their_types(format: str, lists: str) -> None:
+    typed = {text: json.loads(text) for text in ("true", "false", "null", "{}", "0", "-2", "0.5")}
+    texts = {text: text for text in ("1.10", "089", "-0", "1e3", "n", "False", "9" * 16, "1_0")}
+    records = [Record(b"k" + text.encode(), text.encode(), 0, 0, 0) for text in typed | texts]
+    document = encode_document(records, b"", format, lists).decode()
+    assert list(yaml.safe_load(document).values()) == list((typed | texts).values())
+    assert not any(f": {text}" in document for text in texts)
+    assert pairs(read_text(document, f"a.{format}")) == {one.key: one.value for one in records}
+
+
+@pytest.mark.parametrize("lists", ["json", "padded"])
+@pytest.mark.parametrize("second", ["[{cert: b, key: b}]", "[{other: b}]"])
+def test_two_lists_get_no_advice_that_drops_one(tmp_path: Path, lists: str, second: str) -> None:
+    write_files(tmp_path, {"a.yml": "tls: [{cert: a, key: a}]", "b.yml": f"tls: {second}"})
+    [problem] = read(Files(tmp_path, lists=lists, file_names=False)).problems
+    assert "move all items" in problem.reason and "--override" not in problem.reason
