@@ -36,7 +36,7 @@ def _measure(
     """Yields the name, the value and the bound of each figure."""
     template, file = folder / "template", folder / "file"
     template.write_text('{{ key("0") }}')
-    command = f"render {template} {file} --prefix /app/ --follow --cache {folder}/cache"
+    command = f"render {template} {file} --prefix /app/ --follow"
     with Node(folder / "data") as node, Client(node.endpoint, timeout=60) as client:
         client.publish({f"/app/{number}": "x" * 100 for number in range(keys)})
         with in_background(f"http://{node.address}", command) as render:

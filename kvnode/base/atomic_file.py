@@ -18,7 +18,7 @@ _NAME_CHARACTERS = 50   # of up to 4 bytes each, so that a unique name fits into
 
 @contextmanager
 def atomic_file(
-    path: str | Path, *, shared: bool = False, sync_folder: bool = True
+    path: str | Path, *, shared: bool = False, sync_folder: bool = True, suffix: str = ""
 ) -> Iterator[BinaryIO]:
     """Opens a temporary file with mode 0600, which replaces `path` at the end of the block.
 
@@ -28,6 +28,7 @@ def atomic_file(
     shared: other programs read or write this folder. The temporary name is then hidden and unique,
         so writers don't disturb each other. A link or a device at `path` is refused.
     sync_folder: if False, the caller must call `fsync_dir` to make the new name durable.
+    suffix: ends the temporary name in a shared folder, such as ".yml".
 
     Errors: OSError. Durability: after the block.
     """
@@ -35,7 +36,8 @@ def atomic_file(
     if shared:
         if path.is_symlink() or (path.exists() and not path.is_file()):
             raise OSError(errno.EINVAL, "it is not a regular file")
-        temporary = path.with_name(f".{path.name[:_NAME_CHARACTERS]}.{os.urandom(8).hex()}{PART}")
+        start = path.name[: max(_NAME_CHARACTERS - len(suffix), 0)]
+        temporary = path.with_name(f".{start}.{os.urandom(8).hex()}{PART}{suffix}")
     else:
         if path.is_dir():
             raise IsADirectoryError(errno.EISDIR, os.strerror(errno.EISDIR), str(path))

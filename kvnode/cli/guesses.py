@@ -54,6 +54,7 @@ _OTHER_FORMS = (
     ("backup restore", "timeline history", "give it as an argument: `kvnode backup restore NAME`"),
     ("backup verify", "timeline history", "give it as an argument: `kvnode backup verify NAME`"),
     ("history", "follow watch f", "`kvnode watch --prefix PREFIX` prints changes as they happen"),
+    ("render", "cache", "--allow-stale keeps the files while the store is down"),
     ("get", "archive", "`kvnode export --archive PLACE --prefix PREFIX` reads an archive"),
     ("blame", "archive", "`kvnode history KEY --archive PLACE` reads an archive"),
 )

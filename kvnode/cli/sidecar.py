@@ -9,8 +9,8 @@ import os
 import re
 import signal
 import sys
-from collections.abc import Coroutine
-from contextlib import suppress
+from collections.abc import Callable, Coroutine, Iterator
+from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Any, NoReturn
 
@@ -20,15 +20,16 @@ from kvnode.cli.flags import Args, Flag, number, positional, seconds, switch
 from kvnode.cli.printing import report
 from kvnode.cli.session import client_command, connect_with, warn_if_unavailable
 from kvnode.client.async_client import AsyncClient
+from kvnode.client.shell import reap_orphans
 from kvnode.client.threads import in_thread
 from kvnode.sidecar.feed import Feed
 from kvnode.sidecar.variables import as_variables, check_size
 
 EXIT_CANNOT_RUN, EXIT_NOT_FOUND = 126, 127      # as in a shell
+STDOUT = "-"
 
 _FEED = (
     Flag("prefix", "The folder of keys to read", None, "PREFIX"),
-    Flag("cache", "Keep the keys in this file, and start from it if the store is down", "", "FILE"),
     switch("allow-empty", "Accept a prefix without keys, and an empty result"),
 )
 
@@ -40,47 +41,87 @@ def _mode(text: str) -> int:
 
 
 @client_command(
-    "TEMPLATE FILE", *_FEED,
+    "TEMPLATE FILE [TEMPLATE FILE]...", *_FEED,
+    switch("allow-stale", "If the store is down, keep the files, warn, and exit with 0"),
     switch("follow", "Keep running, and render again after each change"),
     Flag("check", "Shell command that must accept the new contents, in {file}", "", "CHECK"),
-    Flag("reload", "Shell command to run after the file has changed", "", "CMD"),
+    Flag("reload", "Shell command to run after a file has changed", "", "CMD"),
     seconds("timeout", "Kill a check or a reload after this long  [30s]", 30.0),
     seconds("settle", "Wait until the changes have paused this long  [0s]", 0.0, allow_zero=True),
-    Flag("mode", "The file's mode  [as it is, or 0600]", None, "OCTAL", parse=_mode),
+    Flag("mode", "Each file's mode  [as it is, or 0600]", None, "OCTAL", parse=_mode),
 )
 def render(args: Args) -> None:
-    """Writes a file from a Jinja2 template and the keys under a prefix.
+    """Writes files from Jinja2 templates and the keys under a prefix.
 
     kvnode render nginx.conf.j2 /etc/nginx/nginx.conf --prefix /web/ --follow \\
         --check 'nginx -t -c {file}' --reload 'nginx -s reload'
 
-    A template calls key("db/host"), key("port", 80), keys("servers") and folders("sites"). The file
-    is replaced atomically. After any failure it stays as it was.
+    A template calls key("db/host"), key("port", 80), keys("servers"), folders("sites"), env("ZONE")
+    and hostname(). The FILE - prints the result. Several files get one revision, one check and one
+    reload, in which they are {file1}, {file2} and so on. After a failure, all stay as they were.
     """
-    from kvnode.sidecar.rendering import PLACEHOLDER, RenderedFile
+    from kvnode.sidecar.rendering import RenderedFiles, render_text
     from kvnode.sidecar.template import Template
 
-    template, path = positional(args, 2, "render takes a template and the file to write")
-    paths = [os.path.realpath(one) for one in (template, path, args.cache) if one]
-    if len(set(paths)) < len(paths):
-        raise Fault("the template, the file and the cache must be different files", EXIT_ARGS)
-    if args.check and PLACEHOLDER not in args.check:
-        raise Fault(f"--check lacks {PLACEHOLDER}, so it would not see the new contents", EXIT_ARGS,
-                    f"it runs before the file is replaced: --check 'nginx -t -c {PLACEHOLDER}'")
+    sources, paths = _templates_and_files(args)
+    _check_placeholders(args, len(paths))
     prefix = _prefix(args)
-    file = RenderedFile(Template(template), Path(path), args.check, args.reload,
-                        args.timeout, args.mode)
+    templates = [Template(source) for source in sources]
+    files = RenderedFiles(dict(zip(map(Path, paths), templates, strict=True)), args.check,
+                          args.reload, args.timeout, args.mode)
 
     async def run(client: AsyncClient) -> None:
         async with client:
-            feed = Feed(client, prefix, args.cache, args.allow_empty)
-            if not args.follow:
-                return await file.update(await feed)
-            await _wait_open(feed)
-            await file.follow(feed, args.settle)
+            feed = Feed(client, prefix, "", args.allow_empty)
+            if args.follow:
+                _on_hangup(feed.wake)
+                await _wait_open(feed)
+                return await files.follow(feed, args.settle)
+            try:
+                await feed.open()
+            except UnavailableError as outage:
+                if not args.allow_stale:
+                    raise
+                return files.keep(outage, args.allow_empty)
+            if paths == [STDOUT]:
+                sys.stdout.buffer.write(await render_text(templates[0], feed, feed.take()))
+            else:
+                await files.update(feed)
 
     if not _run(run(connect_with(AsyncClient, args))) and not args.follow:
         raise KeyboardInterrupt
+
+
+def _templates_and_files(args: Args) -> tuple[list[str], list[str]]:
+    templates, files = args.positional[::2], args.positional[1::2]
+    if not files or len(templates) != len(files):
+        raise Fault("render takes a template and the file to write, or several such pairs",
+                    EXIT_ARGS, "the file - prints the result")
+    if len(set(map(os.path.realpath, files)) - set(map(os.path.realpath, templates))) < len(files):
+        raise Fault("the templates and their results must all be different files", EXIT_ARGS)
+    for file in files:
+        if file.endswith((".j2", ".jinja", ".jinja2")):     # as after `render *.j2`
+            raise Fault(f"{file} looks like a template, and would be overwritten", EXIT_ARGS,
+                        "follow each template by its file: a.j2 a.conf b.j2 b.conf")
+    needs_file = args.follow or args.check or args.reload or args.allow_stale or args.mode
+    if STDOUT in files and (needs_file or len(files) > 1):
+        raise Fault("- prints one template once, so it excludes other files, --follow, --check, "
+                    "--reload, --mode and --allow-stale", EXIT_ARGS)
+    return templates, files
+
+
+def _check_placeholders(args: Args, file_count: int) -> None:
+    from kvnode.sidecar.rendering import PLACEHOLDER
+
+    known = [f"{{file{number}}}" for number in range(1, file_count + 1)]
+    if file_count == 1:
+        known.insert(0, "{file}")
+    for found in PLACEHOLDER.finditer(f"{args.check} {args.reload}"):
+        if found[0] not in known:
+            raise Fault(f"{found[0]} does not name one file; use {' or '.join(known)}", EXIT_ARGS)
+    if args.check and not PLACEHOLDER.search(args.check):
+        raise Fault(f"--check lacks {known[0]}, so it would not see the new contents", EXIT_ARGS,
+                    f"it runs before the file is replaced: --check 'nginx -t -c {known[0]}'")
 
 
 async def _wait_open(feed: Feed) -> None:
@@ -98,6 +139,7 @@ async def _wait_open(feed: Feed) -> None:
 
 @client_command(
     "-- COMMAND...", *_FEED,
+    Flag("cache", "Keep the keys in this file, and start from it if the store is down", "", "FILE"),
     Flag("allow", "Protected variables that keys may set, such as PATH", "", "NAMES", repeats=True),
 )
 def exec_command(args: Args) -> None:
@@ -120,7 +162,8 @@ def exec_command(args: Args) -> None:
             check_size(args.positional, variables)
             await feed.accept(contents)
 
-    asyncio.run(read(connect_with(AsyncClient, args)))
+    with _printing_the_log():
+        asyncio.run(read(connect_with(AsyncClient, args)))
     _become(args.positional, variables)
 
 
@@ -165,6 +208,7 @@ def register(args: Args) -> None:
     name, address = positional(args, 2, "register takes a service's name and its HOST:PORT")
 
     async def run(client: AsyncClient) -> None:
+        _on_hangup(lambda: None)    # with SIG_IGN, the checks would ignore it too
         async with client:
             try:
                 entry = client.register(
@@ -189,6 +233,11 @@ def _prefix(args: Args) -> bytes:
     return os.fsencode(args.prefix and args.prefix.removesuffix("/") + "/")
 
 
+def _on_hangup(action: Callable[[], None]) -> None:
+    """Service managers send SIGHUP to ask for a reload, so it must not end a lasting command."""
+    asyncio.get_running_loop().add_signal_handler(signal.SIGHUP, action)
+
+
 def _run(work: Coroutine[Any, Any, None]) -> bool:
     """Runs `work`, and prints what it logs. Returns False if a signal has cancelled it."""
     async def run() -> bool:
@@ -197,16 +246,24 @@ def _run(work: Coroutine[Any, Any, None]) -> bool:
             if signal.getsignal(stop) != signal.SIG_IGN:    # as under nohup
                 # A second signal must not interrupt the cleanup.
                 task.get_loop().add_signal_handler(stop, lambda: task.cancelling() or task.cancel())
+        if sys.platform == "linux":
+            task.get_loop().add_signal_handler(signal.SIGCHLD, reap_orphans)
         with suppress(asyncio.CancelledError):
             await task
         return not task.cancelled()
 
+    with _printing_the_log():
+        return asyncio.run(run())
+
+
+@contextmanager
+def _printing_the_log() -> Iterator[None]:
     log, handler = logging.getLogger("kvnode"), logging.StreamHandler()
     level = log.level
     log.addHandler(handler)
     log.setLevel(logging.INFO)
     try:
-        return asyncio.run(run())
+        yield
     finally:
         log.removeHandler(handler)
         log.setLevel(level)

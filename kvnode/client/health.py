@@ -56,10 +56,14 @@ class HealthCheck:
 def _get(url: str, seconds: float) -> bool:
     """Raises unless the status is 2xx. A proxy would check another host than ours."""
     from urllib.error import HTTPError
-    from urllib.request import ProxyHandler, build_opener
+    from urllib.request import HTTPRedirectHandler, ProxyHandler, build_opener
+
+    class NoRedirects(HTTPRedirectHandler):
+        def redirect_request(self, *_: Any, **__: Any) -> None:
+            return None
 
     try:
-        build_opener(ProxyHandler({})).open(url, timeout=seconds).close()
+        build_opener(ProxyHandler({}), NoRedirects).open(url, timeout=seconds).close()
     except HTTPError as error:
         error.close()
         raise

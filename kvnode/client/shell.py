@@ -19,6 +19,10 @@ from kvnode.base.errors import CallerError
 OUTPUT_BYTES_MAX = 2000
 """An error quotes this much of the end of a check's output."""
 _PIPE_BYTES = 1 << 20
+_REAP_PAUSE_SECONDS = 0.01
+
+_shells: dict[object, int] = {}
+"""The process id of each command, or 0 while it starts. asyncio needs their exit statuses."""
 
 
 class CommandError(CallerError):
@@ -52,12 +56,35 @@ async def run_action(command: str, seconds: float) -> None:
     await _run(command, seconds, None, keep_children=True)
 
 
+def reap_orphans() -> None:
+    """Handles SIGCHLD in a container's first process, which inherits all orphans.
+
+    It also works during a command, which may be waiting for an old daemon to disappear.
+    """
+    with suppress(ChildProcessError):
+        while ended := os.waitid(os.P_ALL, 0, os.WEXITED | os.WNOHANG | os.WNOWAIT):
+            if any(pid in (0, ended.si_pid) for pid in _shells.values()):
+                asyncio.get_running_loop().call_later(_REAP_PAUSE_SECONDS, reap_orphans)
+                return
+            os.waitpid(ended.si_pid, 0)
+
+
 async def _run(command: str, seconds: float, output: int | None, keep_children: bool) -> None:
+    task = asyncio.current_task()
+    _shells[task] = 0
     try:
         shell = await asyncio.create_subprocess_shell(
             command, stdin=DEVNULL, stdout=output, stderr=output, start_new_session=True)
     except OSError as error:
         raise CommandError(f"could not start: {error.strerror}") from None
+    else:
+        _shells[task] = shell.pid
+        await _wait(shell, seconds, keep_children)
+    finally:
+        del _shells[task]
+
+
+async def _wait(shell: asyncio.subprocess.Process, seconds: float, keep_children: bool) -> None:
     try:
         async with asyncio.timeout(seconds):
             status = await shell.wait()

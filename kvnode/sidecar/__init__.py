@@ -2,6 +2,6 @@
 
     feed        a mirror that gives whole revisions, and caches only those that were usable
     template    turns a revision into the text of a file
-    rendering   checks and replaces that file, and reloads its program
+    rendering   checks and replaces such files, and reloads their program
     variables   turns a revision into environment variables
 """

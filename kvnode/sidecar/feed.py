@@ -1,7 +1,7 @@
 """The mirror of `kvnode render` and `kvnode exec`. Callers: rendering, cli/sidecar.
 
-Its cache holds the last revision that was usable. So a bad value or an emptied prefix can't keep a
-program from starting in a later outage.
+The cache of `exec` holds the last revision that was usable. So a bad value or an emptied prefix
+can't keep a program from starting in a later outage.
 """
 
 from __future__ import annotations
@@ -35,6 +35,10 @@ class Feed(AsyncMirror):
     async def accept(self, contents: Contents) -> None:
         """Records that what `take` returned was usable, and saves it in the cache."""
         await self._save(contents)
+
+    def wake(self) -> None:
+        """Ends `wait_change`, as a change would."""
+        self._changed.set()
 
     async def wait_change(self, seconds: float, settle: float) -> None:
         """Waits up to `seconds` for a change since `take`, and then for `settle` seconds without

@@ -6,13 +6,16 @@ A template reads keys through functions. With a mapping, Jinja2 would answer a m
 
 from __future__ import annotations
 
+import base64
 import json
 import os
+import socket
 from bisect import bisect_left
-from collections.abc import Iterable
-from functools import cached_property
+from collections.abc import Callable, Iterable
+from functools import cached_property, partial
 from itertools import takewhile
 from traceback import extract_tb
+from typing import Any
 
 from kvnode.base.errors import CallerError
 from kvnode.base.extras import need
@@ -38,10 +41,65 @@ def _bytes(text: str) -> bytes:
     return text.encode(errors="surrogateescape")
 
 
+def _env(name: str, default: object = _REQUIRED) -> object:
+    value = os.environ.get(str(name), default)
+    if value is _REQUIRED:
+        raise _MissingError(f"the environment variable {name} is not set")
+    return value
+
+
+def _b64decode(text: str) -> str:
+    try:
+        return _text(base64.b64decode("".join(text.split()), validate=True))
+    except ValueError:
+        raise ValueError("the value is not base64") from None
+
+
+class _MissingError(Exception):
+    """A key or a variable does not exist. The message names it."""
+
+
+class _Environment(SandboxedEnvironment):
+    """Follows values through filters and lookups, so that an error can name their key."""
+
+    def __init__(self, folder: str) -> None:
+        super().__init__(
+            loader=FileSystemLoader(folder), undefined=StrictUndefined, keep_trailing_newline=True)
+        self.globals.update(env=_env, hostname=socket.gethostname)
+        self.filters.update(fromjson=json.loads, b64decode=_b64decode)
+        for name in ("fromjson", "b64decode", "trim", "int", "float"):
+            self.filters[name] = partial(self._convert, self.filters[name])
+        self.forget()
+
+    def forget(self) -> None:
+        """Forgets all values."""
+        self.last_key = b""
+        self._origins: dict[int, tuple[bytes, object]] = {}     # holding a value reserves its id
+
+    def note(self, key: bytes, value: Any) -> Any:
+        """Records that a value comes from `key`, and returns the value."""
+        self.last_key = key
+        self._origins[id(value)] = key, value
+        return value
+
+    def getattr(self, obj: Any, attribute: str) -> Any:
+        return self._convert(super().getattr, obj, attribute)
+
+    def getitem(self, obj: Any, argument: Any) -> Any:
+        return self._convert(super().getitem, obj, argument)
+
+    def _convert(self, function: Callable[..., Any], value: Any, *args: Any, **more: Any) -> Any:
+        if id(value) not in self._origins:
+            return function(value, *args, **more)
+        self.last_key = self._origins[id(value)][0]
+        return self.note(self.last_key, function(value, *args, **more))
+
+
 class _Keys:
     """The functions that a template calls. Names are relative to the prefix."""
 
-    def __init__(self, prefix: bytes, kvs: Iterable[KeyValue]) -> None:
+    def __init__(self, prefix: bytes, kvs: Iterable[KeyValue], jinja: _Environment) -> None:
+        self._jinja = jinja
         self._prefix = prefix
         self._values = {kv.key: kv.value for kv in kvs}
 
@@ -49,9 +107,9 @@ class _Keys:
         """Returns the value of a key."""
         key = self._whole(name)
         if key in self._values:
-            return _text(self._values[key])
+            return self._value(key)
         if default is _REQUIRED:
-            raise LookupError(f"the key {_text(key)!r} does not exist")
+            raise _MissingError(f"the key {_text(key)!r} does not exist")
         return default
 
     def keys(self, folder: str = "") -> dict[str, str]:
@@ -59,12 +117,17 @@ class _Keys:
         start = self._whole(folder)
         start += b"/" if start and not start.endswith(b"/") else b""
         later = self._sorted[bisect_left(self._sorted, start) :]
-        return {_text(key[len(start) :]): _text(self._values[key])
-                for key in takewhile(lambda key: key.startswith(start), later) if key != start}
+        found = {_text(key[len(start) :]): self._value(key)
+                 for key in takewhile(lambda key: key.startswith(start), later) if key != start}
+        self._jinja.last_key = start
+        return found
 
     def folders(self, folder: str = "") -> list[str]:
         """Returns the names of the folders directly below a folder, in order."""
         return sorted({name.partition("/")[0] for name in self.keys(folder) if "/" in name})
+
+    def _value(self, key: bytes) -> Any:
+        return self._jinja.note(key, _text(self._values[key]))
 
     def _whole(self, name: str) -> bytes:
         text = str(name)    # this fails for an undefined variable
@@ -82,11 +145,9 @@ class Template:
     """
 
     def __init__(self, path: str) -> None:
-        self._path = path
+        self.path = path
         folder, self._name = os.path.split(os.path.abspath(path))
-        self._jinja = SandboxedEnvironment(
-            loader=FileSystemLoader(folder), undefined=StrictUndefined, keep_trailing_newline=True)
-        self._jinja.filters["fromjson"] = json.loads
+        self._jinja = _Environment(folder)
         if not os.path.isfile(path):
             raise CallerError(f"template not found: {path} is not a file")
         try:
@@ -95,18 +156,22 @@ class Template:
             raise self._explain(error) from None
 
     def render(self, prefix: bytes, kvs: Iterable[KeyValue]) -> bytes:
-        """Returns the file's contents. Errors: CallerError, which names the line and the cause."""
-        keys = _Keys(prefix, kvs)
+        """Returns the file's contents. Errors: CallerError, which names the line and the key."""
+        keys = _Keys(prefix, kvs, self._jinja)
         try:
             return _bytes(self._jinja.get_template(self._name).render(
                 key=keys.key, keys=keys.keys, folders=keys.folders))
         except Exception as error:      # a template can raise anything, such as ZeroDivisionError
             raise self._explain(error) from None
+        finally:
+            self._jinja.forget()
 
     def _explain(self, error: Exception) -> CallerError:
         if isinstance(error, TemplateSyntaxError):
             return CallerError(f"{error.filename}:{error.lineno}: {error.message}")
         places = [f"{frame.filename}:{frame.lineno}" for frame in extract_tb(error.__traceback__)
                   if frame.name.startswith(("top-level template", "template", "block "))]
-        what = _CAUSES.get(type(error), "")
-        return CallerError(f"{places[-1] if places else self._path}: {what}{error}")
+        cause = f"{_CAUSES.get(type(error), '')}{error}"
+        if self._jinja.last_key and not isinstance(error, _MissingError | TemplateNotFound):
+            cause += f" (the last key used was {_text(self._jinja.last_key)!r})"
+        return CallerError(f"{places[-1] if places else self.path}: {cause}")

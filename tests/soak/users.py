@@ -179,7 +179,7 @@ class Rendered(User):
         self.text = ""
         self.process = Server(
             [*KVNODE, "render", str(template), str(self.file), f"--prefix={APP}", "--follow",
-             "--check=test -s {file}", "--reload=true", f"--cache={self.file.parent}/cache",
+             "--check=test -s {file}", "--reload=true",
              f"--endpoints={','.join(members.urls['native'])}",
              *members.login_flags("native", "render")], lambda line: "has revision" in line)
 

@@ -6,6 +6,7 @@ import asyncio
 import errno
 import os
 import signal
+import socket
 import subprocess
 import time
 from collections.abc import Callable, Iterator
@@ -32,6 +33,8 @@ from tests.support.waiting import wait_until
 from tests.unit.pipeline.store import StoreUnderTest
 
 RENDER = "render in.j2 out --prefix /app"
+TWO = "render in.j2 out b.j2 b.yml --prefix /app"
+EXEC = "exec --prefix /app"
 DOWN = "--endpoints 127.0.0.1:1 --command-timeout 20ms"
 OUT = Path("out")
 
@@ -61,7 +64,7 @@ def watching(url: str, check: str = "", reload: str = "", settle: float = 0) -> 
     """Runs the loop of `render --follow` on a client's thread."""
     async def start() -> None:
         feed = await Feed(client._async, b"/app/", "", False)
-        file = rendering.RenderedFile(Template("in.j2"), OUT, check, reload, 60, None)
+        file = rendering.RenderedFiles({OUT: Template("in.j2")}, check, reload, 60, None)
         feed._link.spawn(file.follow(feed, settle))
 
     with Client(url, timeout=60) as client:
@@ -91,6 +94,8 @@ def test_what_a_template_can_read(store: StoreUnderTest) -> None:
     ("{{ key.__self__ }}", "", "unsafe"),
     ("{% include '../in.j2' %}", "", "not found"),
     ("{{ 'x' | fromjson }}", "", "not JSON"),
+    ("{{ env('NO_SUCH') }}", "", "NO_SUCH is not set"),
+    ("{{ 'a!b==' | b64decode }}", "", "not base64"),
     ("{% if %}", "", "in.j2:1"),
     ("{{ keys('none') | join }}\n", "", "the result is empty"),
     ("new", "--prefix /none", "no keys under '/none/'"),
@@ -107,9 +112,99 @@ def test_a_failure_leaves_the_file_and_names_its_cause(
     assert (OUT.read_text(), sorted(os.listdir())) == ("old", ["in.j2", "out"])
 
 
+def test_printing_the_environment_and_base64(
+    store: StoreUnderTest, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("ZONE", "eu")
+    Path("in.j2").write_text(
+        '{{ env("ZONE") }} {{ env("NO_SUCH", 1) }} {{ hostname() }} {{ "aG\nk=" | b64decode }}')
+    assert store.run("render in.j2 - --prefix /app") == f"eu 1 {socket.gethostname()} hi"
+    assert os.listdir() == ["in.j2"]
+
+
+@pytest.mark.parametrize(("good", "bad", "expression"), [
+    ("{}", "secret", "value | trim | fromjson"),
+    ("e30=", "secret", "value | b64decode"),
+    ("e30=", "eHg=", "value | b64decode | fromjson"),
+    ('{"a": {"b": 1}}', '{"a": {}}', "(value | fromjson).a.b"),
+    ("a:1", "secret", "value.split(':')[1]"),
+    ("10", "secret", "1 / value | int"),
+    ('{"a": 1}', "{}", "keys('s').values() | map('fromjson') | list | join(attribute='a')"),
+])
+def test_an_error_names_its_key(
+    store: StoreUnderTest, good: str, bad: str, expression: str
+) -> None:
+    store.put({"/app/s/1": good, "/app/s/2": bad, "/app/s/3": good})
+    Path("in.j2").write_text(
+        "{% for value in keys('s').values() %}{{ " + expression + " }}{% endfor %}")
+    said = store.run(RENDER, 1)
+    assert "'/app/s/2'" in said and "secret" not in said
+
+
+def test_several_files_change_together(store: StoreUnderTest) -> None:
+    Path("b.j2").write_text('a={{ key("b") }}\n')
+    command = (f"{TWO} --check 'basename {{file2}} > staged; cmp {{file1}} {{file2}}' "
+               "--reload 'cat {file1} {file2} >> reloads'")
+    assert "'/app/b' does not exist" in store.run(command, 1) and not OUT.exists()
+    store.put({"/app/b": "1"})
+    store.run(command)
+    assert Path(text_of("staged").strip()).match(".b*.yml")
+    store.put({"/app/a": "2"})
+    assert "the check" in store.run(command, 1) and text_of("out") == "a=1\n"
+    store.put({"/app/b": "2"})
+    store.run(command)
+    assert text_of("reloads").split() == ["a=1", "a=1", "a=2", "a=2"]
+
+
+@pytest.mark.parametrize("old", ["", "old"])
+@pytest.mark.parametrize("mounted", ["out", "b.yml"])
+def test_a_failed_rename_leaves_no_mix(
+    store: StoreUnderTest, monkeypatch: pytest.MonkeyPatch, mounted: str, old: str
+) -> None:
+    def replace(source: Path, target: Path) -> None:
+        if target.name == mounted:
+            raise OSError(errno.EBUSY, "busy")
+        os.rename(source, target)
+
+    Path("b.j2").write_text("new")
+    Path(".out.reload").touch()
+    if old:
+        OUT.write_text(old)
+        Path("b.yml").write_text(old)
+    names = set(os.listdir())
+    monkeypatch.setattr(os, "replace", replace)
+    assert "mount its folder" in store.run(f"{TWO} --reload 'touch reloaded'", 1)
+    assert text_of("out") == text_of("b.yml") == old and set(os.listdir()) == names
+
+
+def test_an_outage_keeps_a_file_that_has_contents(store: StoreUnderTest) -> None:
+    command = f"{RENDER} --allow-stale --reload false {DOWN}"
+    assert "no earlier contents" in store.run(command, 1)
+    OUT.touch()
+    assert "no earlier contents" in store.run(command, 1)
+    OUT.write_text("old")
+    assert "may be stale" in store.run(command) and OUT.read_text() == "old"
+
+
+@pytest.mark.slow(seconds=3)
+def test_the_first_process_reaps_orphans_and_keeps_the_status(store: StoreUnderTest) -> None:
+    unshare = ["unshare", "--map-root-user", "--pid", "--kill-child"]
+    if subprocess.run([*unshare, "true"]).returncode:
+        pytest.skip("this user may not create namespaces")
+    reload = "(sleep 0.1 & echo $! > pid); while kill -0 $(cat pid); do sleep 0.1; done; exit 7"
+    done = subprocess.run([*unshare, *KVNODE, *RENDER.split(), "--reload", reload],
+                          capture_output=True, text=True, timeout=120)
+    assert "the reload exited with status 7" in done.stderr
+
+
 def test_arguments_that_would_do_harm(store: StoreUnderTest) -> None:
     assert "lacks {file}" in store.run(f"{RENDER} --check 'nginx -t'", 128)
-    assert "different files" in store.run(f"{RENDER} --cache ./out", 128)
+    assert "different files" in store.run(f"{RENDER} in.j2 ./out", 128)
+    assert "looks like a template" in store.run("render in.j2 b.j2 --prefix /app", 128)
+    assert "pairs" in store.run(f"{RENDER} b.j2", 128)
+    assert "{file1} or {file2}" in store.run(f"{TWO} --check 'cat {{file}}'", 128)
+    assert "excludes" in store.run("render in.j2 - --prefix /app --reload true", 128)
+    assert "--allow-stale" in store.run(f"{RENDER} --cache cache", 128)
     assert "--prefix is missing" in store.run("render in.j2 out", 128)
     os.mkfifo("out")
     assert "not a regular file" in store.run(RENDER, 1)
@@ -209,29 +304,29 @@ def test_settling_waits_for_a_pause_but_not_forever(store: StoreUnderTest) -> No
 
 
 @pytest.mark.slow(seconds=20)
-def test_watching_starts_stale_survives_compaction_and_ends_at_sigterm(
+def test_watching_waits_survives_compaction_and_sighup_and_ends_at_sigterm(
     store: StoreUnderTest, target: Target
 ) -> None:
     (port,) = free_ports(1)
-    store.run(f"{RENDER} --cache cache --endpoints {store.url},{target.scheme}://127.0.0.1:{port}")
-    OUT.unlink()
     check = "if grep -q hang {file}; then echo $$ > pid; sleep 600; fi"
-    with in_background(f"{target.scheme}://127.0.0.1:{port}", f"{RENDER} --follow --cache cache "
+    with in_background(f"{target.scheme}://127.0.0.1:{port}", f"{RENDER} --follow "
                        f"--command-timeout 2s --check '{check}'") as render:
-        render.wait_line("are stale")
-        wait_text("out", "a=1\n")
+        render.wait_line("waiting for the store")
         for value in "23":
             store.put({"/app/a": value, "other": ""})
             store.client.compact(store.revision)
             with TcpProxy(target.port, port=port):
                 wait_text("out", f"a={value}\n")
         with TcpProxy(target.port, port=port):
+            OUT.unlink()
+            os.kill(render.pid, signal.SIGHUP)
+            wait_text("out", "a=3\n")
             store.put({"/app/a": "hang"})
             wait_until(lambda: text_of("pid"), "the check runs")
             os.kill(render.pid, signal.SIGTERM)
             assert render.wait_end() == 0
     assert not alive(int(text_of("pid")))
-    assert (OUT.read_text(), sorted(os.listdir())) == ("a=3\n", ["cache", "in.j2", "out", "pid"])
+    assert (OUT.read_text(), sorted(os.listdir())) == ("a=3\n", ["in.j2", "out", "pid"])
 
 
 # --- exec and export ------------------------------------------------------------------------------
@@ -248,7 +343,7 @@ def test_exec_becomes_the_program(store: StoreUnderTest) -> None:
     ) as process:
         assert process.communicate()[0] == b"%d 1 two\nlines \xff /x kept\n" % process.pid
     assert process.returncode == -signal.SIGPIPE
-    assert "are stale" in store.run(f"{RENDER} --cache cache {DOWN}")
+    assert Path("cache").exists()
 
 
 @pytest.mark.slow(seconds=10)
@@ -332,24 +427,30 @@ def test_exported_properties(store: StoreUnderTest) -> None:
 # --- the cache ------------------------------------------------------------------------------------
 
 
+@pytest.fixture
+def become(monkeypatch: pytest.MonkeyPatch) -> Mock:
+    """Gets the command and the variables that `exec` would start."""
+    monkeypatch.setattr("kvnode.cli.sidecar._become", mock := Mock())
+    return mock
+
+
 def test_the_cache_has_the_last_good_revision_and_its_age(
-    store: StoreUnderTest, monkeypatch: pytest.MonkeyPatch
+    store: StoreUnderTest, become: Mock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     Path("cache").write_text("damaged")
-    store.run(f"{RENDER} --cache cache")
+    store.run(f"{EXEC} --cache cache -- true")
     assert Path("cache").stat().st_mode & 0o777 == 0o600
     revision = store.revision
-    store.put({"/app/a": "bad"})
-    store.run(f"{RENDER} --cache cache --check '! grep bad {{file}}'", 1)
+    store.put({"/app/a": "\0"})
+    store.run(f"{EXEC} --cache cache -- true", 1)
     store.client.delete("/app/", prefix=True)
-    store.run(f"{RENDER} --cache cache", 1)
+    store.run(f"{EXEC} --cache cache -- true", 1)
     later = time.time() + 3 * 86400 + 5400
     monkeypatch.setattr(time, "time", lambda: later)
     for _ in range(2):      # using a cache does not make it younger
-        OUT.unlink()
-        said = store.run(f"{RENDER} --cache cache {DOWN}")
+        said = store.run(f"{EXEC} --cache cache {DOWN} -- true")
         assert "stale" in said and f"has revision {revision}, and is 3d1h old" in said
-        assert OUT.read_text() == "a=1\n"
+        assert become.call_args.args[1][b"A"] == b"1"
 
 
 def edit(change: Callable[[bytes], bytes]) -> Callable[[Path], object]:
@@ -369,28 +470,29 @@ def edit(change: Callable[[bytes], bytes]) -> Callable[[Path], object]:
 ])
 def test_a_cache_that_must_not_be_used(
     store: StoreUnderTest, spoil: Callable[[Path], object], flags: str, cause: str,
-    monkeypatch: pytest.MonkeyPatch,
+    monkeypatch: pytest.MonkeyPatch, become: Mock,
 ) -> None:
-    store.run(f"{RENDER} --cache cache")
+    store.run(f"{EXEC} --cache cache -- true")
     spoil(Path("cache"))
     monkeypatch.setenv("KVNODE_ENDPOINTS", "127.0.0.1:1")
-    said = store.run(render_with(f"--cache cache --command-timeout 20ms {flags}"), 1)
+    start = "exec" if "--prefix" in flags else EXEC
+    said = store.run(f"{start} --cache cache --command-timeout 20ms {flags} -- true", 1)
     assert cause in said and "no response" in said
 
 
-def test_a_cache_that_cannot_be_written_is_a_warning(store: StoreUnderTest) -> None:
-    assert "cannot write the cache" in store.run(f"{RENDER} --cache no/folder")
-    assert OUT.read_text() == "a=1\n"
+def test_a_cache_that_cannot_be_written_is_a_warning(store: StoreUnderTest, become: Mock) -> None:
+    assert "cannot write the cache" in store.run(f"{EXEC} --cache no/folder -- true")
+    assert become.called
 
 
-def test_a_planted_cache_gets_no_values(store: StoreUnderTest) -> None:
+def test_a_planted_cache_gets_no_values(store: StoreUnderTest, become: Mock) -> None:
     Path("victim").touch()
     Path("link").symlink_to("victim")
-    assert "not a regular file" in store.run(f"{RENDER} --cache link")
+    assert "not a regular file" in store.run(f"{EXEC} --cache link -- true")
     assert text_of("victim") == ""
     if os.geteuid() == 0:
         os.chown("victim", 12, 34)
-    store.run(f"{RENDER} --cache victim")
+    store.run(f"{EXEC} --cache victim -- true")
     assert Path("victim").stat().st_uid == os.geteuid()
 
 
@@ -424,14 +526,16 @@ def test_a_mirror_starts_stale_and_catches_up(
             wait_until(lambda: b"/app/b" not in cached(), "the cache is current")
 
 
-def test_a_wrong_password_is_no_outage(store: StoreUnderTest) -> None:
-    store.run(f"{RENDER} --cache cache")
+def test_a_wrong_password_is_no_outage(store: StoreUnderTest, become: Mock) -> None:
+    store.run(RENDER)
+    store.run(f"{EXEC} --cache cache -- true")
     store.client.user_add("root", "right")
     store.client.role_add("root")
     store.client.user_grant_role("root", "root")
     store.client.auth_enable()
     try:
-        for command in (f"{RENDER} --cache cache --follow", "register web 10.0.0.1:80"):
+        for command in (f"{RENDER} --follow", f"{RENDER} --allow-stale",
+                        "register web 10.0.0.1:80"):
             assert "authentication failed" in store.run(f"{command} --user root:wrong", 1)
         with Client(store.url, timeout=60) as nobody, pytest.raises(RequestError):
             nobody.mirror("/app/", cache="cache")

@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import asyncio
 import json
+import os
 import re
+import signal
 import threading
 from functools import partial
 from http.server import HTTPServer, SimpleHTTPRequestHandler
@@ -117,7 +119,9 @@ def test_the_kinds_of_checks(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) ->
     handler = partial(SimpleHTTPRequestHandler, directory=str(tmp_path))
     with HTTPServer(("127.0.0.1", 0), handler) as site:
         url = f"http://127.0.0.1:{site.server_port}/"
-        for path, expected in (("", ""), ("missing", "the check failed: HTTP Error 404")):
+        (tmp_path / "moved").mkdir()
+        for path, expected in (("", ""), ("missing", "the check failed: HTTP Error 404"),
+                               ("moved", "the check failed: HTTP Error 301: Moved Permanently")):
             threading.Thread(target=site.handle_request).start()
             assert failure(url + path).partition(": File")[0] == expected
         assert re.search("did not end|timed out", failure(url, 0.02))
@@ -170,6 +174,7 @@ def test_sigterm_removes_the_entry_during_a_check(store: StoreUnderTest) -> None
     with in_background(store.url, f"register web {ADDRESS} --ttl 600 --every 50ms "
                                   f"--timeout 10m --check '{check}'") as command:
         command.wait_line("is registered")
+        os.kill(command.pid, signal.SIGHUP)     # it goes on
         Path("hang").touch()
         wait_until(Path("hanging").exists, "the check hangs")
         assert lease_of(store)
