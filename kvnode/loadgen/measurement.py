@@ -16,6 +16,7 @@ from contextlib import suppress
 
 import numpy as np
 
+from kvnode._core.loadgen.history import History
 from kvnode._core.loadgen.key_set import KeySet
 from kvnode._core.loadgen.requests import Template, overhead_bytes
 from kvnode._core.loadgen.send_loop import SendLoop, clock_ns
@@ -70,12 +71,13 @@ class Load:
     """One measurement. The watches start after `revision`.
 
     log_in: renews the target's token.
+    history: that of the key sets.
     skipped: so many of the workload's first requests are left out.
     """
 
     def __init__(
         self, target: Target, workload: Workload, keys: Mapping[str, KeySet], revision: int,
-        quota: Quota, log_in: Callable[[], None], skipped: int = 0,
+        quota: Quota, log_in: Callable[[], None], history: History | None, skipped: int = 0,
     ) -> None:
         self._workload = workload
         self._sets = keys.values()
@@ -83,6 +85,8 @@ class Load:
         self._log_in = log_in
         self._patience_seconds = GIVE_UP_TIMEOUTS * target.timeout
         self._tally = Tally()
+        self._history = history
+        self._checked: dict[str, int] = {}
         self._recorder = Recorder(workload)
         self._token_refused = False
         self._ended = threading.Event()
@@ -103,12 +107,16 @@ class Load:
         """The revision of the last event that came without its previous value, or 0."""
         return max((stream.lacks_previous for stream in self._streams), default=0)
 
+    @property
+    def compacted(self) -> int:
+        """The highest compact revision for which a watch was canceled, or 0."""
+        return max((stream.compacted for stream in self._streams), default=0)
+
     def run(self, observer: Observer, needed_bytes: int = 0) -> Measurement:
         """Sends the load. It writes nothing if the quota has no room for `needed_bytes`.
 
         Errors: UnavailableError if it can't start, and those of `Quota`.
         """
-        workload = self._workload
         self._needed_bytes = needed_bytes
         allowed = self._quota.begin(delete_bytes(self._sets), needed_bytes)
         self._allow(0, allowed if allowed >= needed_bytes else 0)
@@ -121,8 +129,7 @@ class Load:
             self._loop.stop()
         try:
             with observer.executor(1) as executor:
-                sending = executor.submit(self._loop.run, int(workload.warm_up * 1e9),
-                                          int(workload.duration * 1e9), workload.total)
+                sending = executor.submit(self._send)
                 sending.add_done_callback(lambda _: self._ended.set())
                 try:
                     self._follow(observer)
@@ -135,6 +142,14 @@ class Load:
             guard.join()
             self._quota.end(delete_bytes(self._sets))
         return self._result(time.process_time() - cpu, observer.stopped)
+
+    def _send(self) -> None:
+        workload = self._workload
+        if self._history:
+            self._history.begin(self._tally)
+        self._loop.run(int(workload.warm_up * 1e9), int(workload.duration * 1e9), workload.total)
+        if self._history:
+            self._checked = self._history.finish()
 
     def _follow(self, observer: Observer) -> None:
         ended, last_success = False, 0.0
@@ -192,6 +207,9 @@ class Load:
         late = loop.delayed > LATE_PART_MAX * count
         reached_quota = loop.full and loop.written_bytes_max != (workload.max_written or None)
         lost = sorted({url for link in self._links for url in link.lost})
+        figures = self._recorder.figures(nanoseconds / 1e9)
+        reads = [figures[name] for name, one in workload.operations.items()
+                 if one.kind in ("range", "list")]
         notes = {
             f"The generator was the limit: it was busy over {BUSY_PART_MAX:.0%} of the time. "
             "Give it a core of its own, or use Locust.": saturated,
@@ -207,10 +225,12 @@ class Load:
             f"{loop.longest_gap_ns / 1e9:.3f} s.": lost,
             "The load ended during its warm-up, which also counts towards a --total.":
                 loop.end_ns < self._tally.start_ns and workload.total and not interrupted,
+            "No read found a key, so the figures say nothing about reading values.":
+                any(one.count for one in reads) and not any(one.keys for one in reads),
             "The load was interrupted.": interrupted,
         }
         return Measurement(
-            self._recorder.figures(nanoseconds / 1e9), self._recorder.series,
+            figures, self._recorder.series,
             [(start / 1e9, length / 1e9) for start, length in loop.gaps], loop.longest_gap_ns / 1e9,
             loop.conflicts, cpu, saturated or late, reached_quota,
-            [text for text, applies in notes.items() if applies])
+            [text for text, applies in notes.items() if applies], checked=self._checked)

@@ -110,6 +110,8 @@ class Measurement(Struct):
     notes: list[str]
     findings: list[str] = field(default_factory=list)
     """What verification found after the load, or could not check. Each fails the run."""
+    checked: dict[str, int] = field(default_factory=dict)
+    """How much verification has checked, by the names in `summary.CHECKS`, and has `skipped`."""
 
     @property
     def is_wrong(self) -> bool:

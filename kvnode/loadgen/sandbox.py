@@ -22,6 +22,7 @@ from typing import Self
 
 from msgspec.structs import replace
 
+from kvnode._core.loadgen.history import History
 from kvnode._core.loadgen.key_set import KeySet
 from kvnode._core.loadgen.requests import LEASE_SECONDS, overhead_bytes
 from kvnode._core.loadgen.send_loop import clock_ns
@@ -52,6 +53,8 @@ READ_BYTES_MAX = 2 * MIB
 OWNER_SECONDS = 60
 RENEWALS_CHECKED = 20
 RENEWAL_SLACK_SECONDS = 2
+WINDOW_BYTES = 8 * MIB
+"""Verification keeps so much of the latest responses, which is about 60,000 puts."""
 
 
 class Sandbox:
@@ -81,6 +84,7 @@ class Sandbox:
         self._has_sent = False
         self._shapes: dict[str, KeyShape] = {}
         self._keys: dict[str, KeySet] = {}
+        self._history: History | None = None
 
     def __enter__(self) -> Self:
         """Checks that the target responds, and allows the prefix. Errors: CallerError."""
@@ -145,6 +149,7 @@ class Sandbox:
         if workload.keys == self._shapes:
             return
         self._clear()
+        self._history = History(self.revision(), WINDOW_BYTES) if self._verify else None
         self._keys = {name: self._key_set(name, shape) for name, shape in workload.keys.items()}
         needed = {}
         for name, shape in workload.keys.items():
@@ -177,7 +182,7 @@ class Sandbox:
             sizes = shape.count, shape.key_size, shape.value_sizes, shape.preload, shape.leases
             name += f"-{zlib.crc32(repr(sizes).encode()):08x}"
         return KeySet(f"{self.prefix}{name}/".encode(), shape.count, shape.key_size,
-                      shape.value_sizes, self._verify)
+                      shape.value_sizes, self._history)
 
     def _read(self, keys: KeySet, shape: KeyShape) -> Iterator[bytes]:
         """Yields RangeResponses with all keys of a set. Only verification needs their values."""
@@ -237,8 +242,12 @@ class Sandbox:
 
     def _check_store(self, load: Load) -> Iterator[str | None]:
         """Finds acknowledged writes and renewals that were not executed, and incomplete events."""
-        if load.lacks_previous and not self._is_compacted(load.lacks_previous - 1):
+        if load.lacks_previous and self._refusal_at(load.lacks_previous - 1) != Code.COMPACTED:
             yield "an event lacks its previous value"
+        if load.compacted and self._refusal_at(load.compacted - 1) != Code.COMPACTED:
+            yield "a watch was canceled for a compaction that did not happen"
+        if self._history and self._refusal_at(self._history.revision) == Code.FUTURE_REV:
+            yield "a response had a revision that the store has not reached"
         for name, keys in self._keys.items():
             yield keys.check_all(self._read(keys, self._shapes[name]))
             for lease, planned_ns in islice(keys.renewed.items(), RENEWALS_CHECKED):
@@ -247,21 +256,22 @@ class Sandbox:
                     yield "a renewal did not extend its lease"
                     break
 
-    def _is_compacted(self, revision: int) -> bool:
+    def _refusal_at(self, revision: int) -> int | None:
+        """Returns why the store can't be read at a revision, or None."""
         try:
             self._client.range(self.prefix, revision=revision)
         except RequestError as error:
-            if error.code != Code.COMPACTED:
+            if error.code not in (Code.COMPACTED, Code.FUTURE_REV):
                 raise
-            return True
-        return False
+            return error.code
+        return None
 
     def _load(self, workload: Workload, skipped: int = 0) -> Load:
         log_in = partial(self.target.log_in, self._client)
         log_in()
         self._has_sent = True
-        return Load(
-            self.target, workload, self._keys, self.revision(), self._quota, log_in, skipped)
+        return Load(self.target, workload, self._keys, self.revision(), self._quota, log_in,
+                    self._history, skipped)
 
     def revision(self) -> int:
         """Returns the store's current revision."""

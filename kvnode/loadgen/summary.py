@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import itertools
+from collections import Counter
 from collections.abc import Iterable, Iterator, Sequence
 from math import isfinite, nan
 from typing import NamedTuple
@@ -15,6 +16,17 @@ from kvnode.loadgen.workload import PROGRESS, WATCH
 
 COLUMNS = ("p50", "p99", "p99.9", "max")
 GAPS_SHOWN = 3
+UNSENT_PART_MAX = 0.01
+CHECKS = {
+    "writes": ("writes", "order and effect"),
+    "reads": ("reads", "contents, and freshness unless serializable"),
+    "events": ("events", "ordered, unique, reliable, atomic"),
+    "notifications": ("progress notifications", "neither ahead nor behind"),
+    "resumptions": ("resumed watches", "the same events again"),
+    "leases": ("lease requests", "IDs and times"),
+    "compactions": ("compactions", "old revisions are gone"),
+}
+"""For each count in `Measurement.checked`: what it counts, and what was checked."""
 
 
 class Table(NamedTuple):
@@ -131,7 +143,24 @@ def notes(run: Run) -> list[str]:
         if len(case.measurements) > 1 and not case.load and _has_single_round(case):
             places.setdefault("A single round shows no spread, so a difference may be chance. "
                               "Measure with --rounds 3 or more.", {})[title(case)] = None
-    return [f"{text} ({'; '.join(where)})" for text, where in places.items()]
+    found = [f"{text} ({'; '.join(where)})" for text, where in places.items()]
+    if unsent := _many_unsent(run):
+        found += unsent + _shown(run)
+    return found
+
+
+def _many_unsent(run: Run) -> list[str]:
+    """Names the loads that were not sent as planned. A sweep overloads its target on purpose."""
+    found = []
+    for case in run.cases:
+        for target, measurements in case.measurements.items():
+            total = over_rounds(measurements, ALL)
+            unsent = sum(n for text, n in total.errors.items() if text.startswith("not sent"))
+            planned = total.count + total.failed
+            if unsent > UNSENT_PART_MAX * planned and not case.load:
+                found.append(f"{unsent:,} of {planned:,} requests were never sent, so this is not "
+                             f"the planned load. ({title(case)} on {target})")
+    return found
 
 
 def _notes_of(measurements: Sequence[Measurement]) -> Iterator[str]:
@@ -140,6 +169,9 @@ def _notes_of(measurements: Sequence[Measurement]) -> Iterator[str]:
         for start, length in sorted(measurement.gaps, key=lambda gap: -gap[1])[:GAPS_SHOWN]:
             yield (f"No request succeeded for {length:.2f} s, from {start:.1f} s into "
                    f"round {number}.")
+    if skipped := sum(measurement.checked.get("skipped", 0) for measurement in measurements):
+        yield (f"Verification left out {skipped:,} comparisons with the writes, because responses "
+               "lagged too far, or the load added too many keys.")
     if conflicts := sum(measurement.conflicts for measurement in measurements):
         yield f"{conflicts:,} swaps found their key changed, and were sent again."
 
@@ -186,12 +218,28 @@ def _mostly_failed(measurements: Sequence[Measurement], objectives: Sequence[Obj
 
 
 def conclusions(run: Run) -> list[str]:
-    """Returns what the run has shown."""
+    """Returns what the run has shown. If many requests were not sent, `notes` says it instead."""
+    return [] if _many_unsent(run) else _shown(run)
+
+
+def _shown(run: Run) -> list[str]:
     found = [f"{target} carries {capacity.load:,} {capacity.unit}. {capacity.limit}"
              for target, capacity in run.capacities.items() if capacity.load]
     if any(case.measurements for case in run.cases) and not failures(run):
         if run.objectives and not any(case.load for case in run.cases):
             found.append(f"The objectives were met: {run.objectives}")
         if run.verified:
-            found.append("All responses and events that arrived were correct.")
+            found.append(_describe_checks(run))
     return found
+
+
+def _describe_checks(run: Run) -> str:
+    counts = Counter[str]()
+    for case in run.cases:
+        for measurement in itertools.chain(*case.measurements.values()):
+            counts.update(measurement.checked)
+    done = [f"{counts[name]:,} {what} ({how})" for name, (what, how) in CHECKS.items()
+            if counts[name]]
+    absent = [what for name, (what, _) in CHECKS.items() if not counts[name]]
+    text = f"Verification found no fault in {', '.join(done)}. " if done else ""
+    return f"{text}Not checked: {', '.join([*absent, 'the expiry of leases'])}."

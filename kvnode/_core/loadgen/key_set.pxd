@@ -4,20 +4,24 @@ from libc.stdint cimport int64_t, uint64_t
 
 from kvnode._core.bytes.buf cimport kv_buf, kv_slice
 from kvnode._core.bytes.protobuf_fields cimport Fields, fields_of, next_field, read_bytes, read_int
+from kvnode._core.loadgen.history cimport History
+from kvnode._core.loadgen.model cimport Fact, Model
 
 cdef struct Record:
     kv_slice key
     kv_slice value
+    int64_t created
     int64_t revision
     int64_t version
     int64_t lease
 
 
 cdef inline Record decode_record(kv_slice key_value) noexcept:
-    cdef Record record = Record(kv_slice(NULL, 0), kv_slice(NULL, 0), 0, 0, 0)
+    cdef Record record = Record(kv_slice(NULL, 0), kv_slice(NULL, 0), 0, 0, 0, 0)
     cdef Fields f = fields_of(key_value.p, key_value.n)
     while next_field(&f):
         read_bytes(&f, 1, &record.key)
+        read_int(&f, 2, &record.created)
         read_int(&f, 3, &record.revision)
         read_int(&f, 4, &record.version)
         read_bytes(&f, 5, &record.value)
@@ -57,12 +61,6 @@ cdef inline uint64_t scatter(uint64_t x) noexcept:
     return x ^ x >> 29
 
 
-# Counts keys. A write that failed never ends, because it may still be executed.
-cdef struct Writes:
-    int64_t sent
-    int64_t ended
-
-
 cdef class KeySet:
     cdef readonly bytes prefix
     cdef readonly bytes end
@@ -70,7 +68,6 @@ cdef class KeySet:
     cdef readonly list leases
     cdef readonly dict renewed         # by lease: when its last verified renewal was planned
     cdef readonly int64_t created      # keys that the load has created
-    cdef readonly int64_t live         # keys whose latest acknowledged change is a put
     cdef int64_t count                 # keys with a lower index are tracked
     cdef int64_t next_new              # the first index that was never used
     cdef int64_t newest                # the highest index that was written
@@ -79,11 +76,9 @@ cdef class KeySet:
     cdef int64_t uncertain             # puts and deletes that failed, and may have been executed
     cdef uint64_t checksum             # of `changes`
     cdef bint verify
-    cdef int64_t versions              # acknowledged puts
-    cdef Writes puts, deletes
+    cdef History history               # these two are None without `verify`
+    cdef Model model
     cdef int64_t[::1] revisions        # of each key's latest change; negative for a delete
-    cdef int64_t[::1] stamps           # of each key's latest value
-    cdef int64_t[::1] compared         # by each key's latest change; -1 if it had no condition
     cdef bytearray text
     cdef bytes noise
     cdef size_t value_min
@@ -96,7 +91,8 @@ cdef class KeySet:
     cdef int64_t revision_of(self, int64_t index) noexcept
     cdef int encode_put(self, kv_buf *out, int64_t index, int64_t stamp, uint64_t random) except -1
     cdef uint64_t checksum_of(self, uint64_t id, int64_t revision, int64_t stamp) noexcept
-    cdef void on_change(
-        self, int64_t index, int64_t revision, int64_t stamp, int64_t compared) noexcept
+    cdef void on_change(self, int64_t index, int64_t revision, int64_t stamp) noexcept
+    cdef int sort_model(self) except -1
+    cdef Fact fact_of(self, Record record) except *
     cdef bint is_intact(self, Record record) except -1
-    cdef str check_record(self, Record record, int64_t revision, bint keys_only)
+    cdef str check_record(self, Record record, int64_t index, int64_t revision, bint keys_only)

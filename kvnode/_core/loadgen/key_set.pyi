@@ -1,6 +1,10 @@
 from collections.abc import Iterable
 from typing import Final
 
+from kvnode._core.loadgen.history import History
+
+OLD_READ: str
+
 class KeySet:
     prefix: Final[bytes]
     end: Final[bytes]
@@ -8,9 +12,9 @@ class KeySet:
     leases: Final[list[int]]
     renewed: Final[dict[int, int]]
     created: Final[int]
-    live: Final[int]
     def __init__(
-        self, prefix: bytes, count: int, key_size: int, value_sizes: tuple[int, int], verify: bool
+        self, prefix: bytes, count: int, key_size: int, value_sizes: tuple[int, int],
+        history: History | None,
     ) -> None: ...
     def parts(self, count: int, keys_max: int) -> list[bytes]: ...
     def adopt(self, responses: Iterable[bytes]) -> bool: ...

@@ -8,10 +8,11 @@ A value starts with a stamp: the planned time of its write, as 8 bytes of nanose
 random bytes that the id, the stamp and the length select. So any value can be checked without a
 copy, and a watcher can tell how late it is.
 
-Only the first `count` keys are tracked, so memory does not grow while a load adds keys.
+Only the first `count` keys are tracked, so memory does not grow while a load adds keys. The model
+for verification has NEW_KEYS_MODELED more.
 """
 
-from libc.stdint cimport INT64_MAX, uint8_t
+from libc.stdint cimport uint8_t
 from libc.string cimport memcmp
 
 from kvnode._core.bytes.buf cimport (
@@ -26,7 +27,10 @@ cdef enum:
     ID_AT = 11
     ID_DIGITS = 16
     STAMP_BYTES = 8
+    NEW_KEYS_MODELED = 1 << 16
     NOISE_OFFSETS = 1 << 18
+
+OLD_READ = "a read is older than an earlier response"
 
 cdef const char *DIGITS = b"0123456789abcdef"
 
@@ -42,9 +46,12 @@ cdef inline uint64_t unscatter(uint64_t x) noexcept:
 
 
 cdef class KeySet:
-    """The keys under `prefix`, which ends with a slash. Sizes are in bytes."""
+    """The keys under `prefix`, which ends with a slash. Sizes are in bytes.
 
-    def __init__(self, bytes prefix, count, key_size, value_sizes, verify):
+    history: verifies the responses, unless it is None.
+    """
+
+    def __init__(self, bytes prefix, count, key_size, value_sizes, History history):
         self.prefix = prefix
         self.end = prefix.removesuffix(b"/") + b"0"
         self.text = bytearray(prefix + b"ns-000/web-" + bytes(ID_DIGITS)).ljust(key_size, b"x")
@@ -53,9 +60,9 @@ cdef class KeySet:
         self.value_min, self.value_max = value_sizes
         self.noise = np.random.default_rng(0).bytes(NOISE_OFFSETS + self.value_max)
         self.revisions = np.zeros(count, np.int64)
-        self.stamps = np.zeros(count if verify else 0, np.int64)
-        self.compared = np.zeros(count if verify else 0, np.int64)
-        self.verify = verify
+        self.verify = history is not None
+        self.history = history
+        self.model = Model(count + NEW_KEYS_MODELED) if self.verify else None
         self.leases = []
         self.renewed = {}
 
@@ -77,9 +84,9 @@ cdef class KeySet:
                 record = decode_record(f.data)
                 index = self.index_of(record.key)
                 if index >= 0:
-                    self.on_change(index, record.revision, self.stamp_of(record.value) or 1, -1)
-                    self.versions += record.version - 1
-                    self.live += index >= self.count
+                    self.on_change(index, record.revision, self.stamp_of(record.value) or 1)
+                    if self.verify:
+                        self.model.set(self.fact_of(record), record.revision)
                     self.next_new = max(self.next_new, index + 1)
         return bool(np.all(self.revisions))
 
@@ -90,22 +97,21 @@ cdef class KeySet:
         """
         cdef Fields f
         cdef Record record
-        cdef int64_t count = 0, versions = 0, open_puts = self.puts.sent - self.puts.ended
+        cdef Fact fact
+        cdef int64_t count = 0, revision = 0
         for response in responses:
+            revision = header_revision(whole(response))
+            if revision < self.history.revision:
+                return OLD_READ
             f = fields_of(<bytes?> response, len(response))
             while next_repeated(&f, 2):
                 record = decode_record(f.data)
-                if problem := self.check_record(record, INT64_MAX, False):
+                fact = self.fact_of(record)
+                if problem := (self.check_record(record, fact.index, revision, False)
+                               or self.model.check_key(fact, revision)):
                     return problem
                 count += 1
-                versions += record.version
-        if count < self.live - (self.deletes.sent - self.deletes.ended):
-            return "a key is missing"
-        if count > self.live + open_puts:
-            return "there are too many keys"
-        # A key's version counts its puts, so this also finds those that were overwritten.
-        if not self.deletes.sent and not 0 <= versions - self.versions <= open_puts:
-            return "puts were lost, or executed twice"
+        return self.model.check_count(count, -1, -1, revision)
 
     cdef kv_slice key(self, int64_t index):
         """Returns a key, which is valid until the next call."""
@@ -163,22 +169,29 @@ cdef class KeySet:
             stamp = stamp != 0
         return scatter(scatter(id + revision) + stamp)
 
-    cdef void on_change(
-        self, int64_t index, int64_t revision, int64_t stamp, int64_t compared
-    ) noexcept:
+    cdef void on_change(self, int64_t index, int64_t revision, int64_t stamp) noexcept:
         """Records an acknowledged put, or a delete if `stamp` is 0."""
         self.changes += 1
-        self.versions += stamp != 0
         self.checksum += self.checksum_of(scatter(index), revision, stamp)
         self.revision = max(self.revision, revision)
         self.newest = max(self.newest, index)
         self.created += index >= self.count or self.revisions[index] == 0
         if index < self.count and revision > abs(self.revisions[index]):
-            self.live += (stamp != 0) - (self.revisions[index] > 0)
             self.revisions[index] = revision if stamp else -revision
-            if self.verify:
-                self.stamps[index] = stamp
-                self.compared[index] = compared
+
+    cdef int sort_model(self) except -1:
+        """Tells the model the order of the keys, which it needs to check scans."""
+        cdef int64_t index
+        cdef uint64_t[::1] ids
+        if not self.model.is_sorted:
+            ids = np.empty(self.model.size, np.uint64)
+            for index in range(self.model.size):
+                ids[index] = scatter(index)
+            self.model.sort(np.lexsort((np.asarray(ids), np.asarray(ids) % 1000)))
+
+    cdef Fact fact_of(self, Record record) except *:
+        return Fact(self.index_of(record.key), record.revision, record.created, record.version,
+                    self.stamp_of(record.value))
 
     cdef bint is_intact(self, Record record) except -1:
         """Returns whether the value is one that `encode_put` makes for this key."""
@@ -190,22 +203,21 @@ cdef class KeySet:
         noise += noise_offset(self.id_of(record.key), self.stamp_of(value), value.n)
         return value.n == 0 or memcmp(value.p + skip, noise, value.n - skip) == 0
 
-    cdef str check_record(self, Record record, int64_t revision, bint keys_only):
-        """Returns what is wrong with a record that was read at `revision`, or None."""
-        cdef int64_t index = self.index_of(record.key), stamp = self.stamp_of(record.value)
+    cdef str check_record(self, Record record, int64_t index, int64_t revision, bint keys_only):
+        """Returns what is wrong with a record by itself, or None. It was read at `revision`."""
+        cdef int64_t lease = 0
         if not 0 <= index < self.next_new:
             return "a key was never written"
+        if keys_only and record.value.n:
+            return "a response has more than was asked for"
         if not keys_only and not self.is_intact(record):
             return "a value was never written to its key"
-        if record.lease != (self.leases[index % len(self.leases)] if self.leases else 0):
+        if self.leases:
+            lease = self.leases[index % len(self.leases)]
+        if record.lease != lease and (record.lease or not keys_only):   # etcd then leaves it out
             return "a key has the wrong lease"
         if record.revision > revision:
             return "a value is newer than its response or list"
-        if index >= self.count:
-            return None
-        cdef int64_t known = self.revisions[index]
-        if record.revision < abs(known) <= revision or record.revision == -known or (
-                record.revision == known and stamp and stamp != self.stamps[index]):
-            return "a value is stale"
-        if record.revision > abs(known) and self.puts.sent == self.puts.ended:
-            return "a key has a revision that no put had"
+        if not (0 < record.created <= record.revision and record.version > 0
+                and (record.version == 1) == (record.created == record.revision)):
+            return "a key's version and revisions contradict each other"

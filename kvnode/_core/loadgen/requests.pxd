@@ -3,7 +3,8 @@
 from libc.stdint cimport int64_t, uint64_t
 
 from kvnode._core.bytes.buf cimport kv_buf, kv_slice
-from kvnode._core.loadgen.key_set cimport KeySet, Writes
+from kvnode._core.loadgen.history cimport Ticket
+from kvnode._core.loadgen.key_set cimport KeySet
 
 # In the order of KINDS.
 cdef enum Action:
@@ -47,11 +48,9 @@ cdef class Request:
     cdef uint64_t random
     cdef int64_t key_count             # keys written or returned
     cdef int64_t revision              # to compare with, or to list or compact at
-    cdef int64_t known                 # the first key's revision when it began
-    cdef int64_t acknowledged          # the revision of the set's latest change when it began
+    cdef Ticket ticket
+    cdef bint has_ticket
     cdef int64_t count                 # keys that the list still has
-    cdef int64_t count_min             # the set's keys, before `deletes.sent` is subtracted
-    cdef int64_t count_max             # the set's keys, before `puts.sent` is added
     cdef bint probes                   # it includes a request that the server must refuse
     cdef bint probing                  # this is that request
     cdef int64_t lease
@@ -68,11 +67,14 @@ cdef class Request:
     cdef int on_response(self, bytes response) except -1
     cdef int on_error(self, bytes text) except -1
     cdef int wrong(self, str problem) except -1
-    cdef Writes *writes(self) noexcept
+    cdef void end(self) noexcept
+    cdef void on_unknown_outcome(self) noexcept
     cdef int on_lease(self, kv_slice response) except -1
     cdef int on_write(self, kv_slice response) except -1
     cdef int on_range(self, kv_slice response) except -1
     cdef str check_write(self, kv_slice response)
-    cdef bint broke_comparison(self, int64_t revision) noexcept
+    cdef int claim_write(self, int64_t revision) except -1
     cdef str check_range(self, kv_slice response, int64_t revision, int64_t returned)
+    cdef int claim_absent(self, int64_t revision) except -1
+    cdef str check_records(self, kv_slice response, int64_t revision, int64_t returned)
     cdef str check_count(self, kv_slice response, int64_t returned)

@@ -3,6 +3,9 @@
 The bytes are etcd's messages (proto/rpc.proto), which both protocols carry. Caller: send_loop.
 docs/load-testing.md describes the kinds.
 
+With verification, a response is first checked by itself. What it claims about the store then goes
+to the history.
+
 A server that never refuses anything would pass all checks of its responses. So with verification,
 some operations include a *probe*: a request that the server must refuse.
 """
@@ -16,6 +19,7 @@ from kvnode._core.bytes.protobuf_fields cimport (
     Fields, bytes_field_size, fields_of, next_repeated, put_bytes_field, put_int_field,
     put_message_field,
 )
+from kvnode._core.loadgen.history cimport Read, Write, new_read
 from kvnode._core.loadgen.key_set cimport (
     Record, bytes_at, decode_record, header_revision, int_at, whole,
 )
@@ -24,6 +28,8 @@ from kvnode._core.shared.codes cimport (
     KIND_TXN,
 )
 
+from kvnode._core.loadgen.history import FALSE_COMPARISON
+from kvnode._core.loadgen.key_set import OLD_READ
 from kvnode.base.codes import STATUS, Code
 
 LEASE_SECONDS = 7 * 24 * 3600       # of the leases of a key set
@@ -43,6 +49,7 @@ cdef enum:
     OP_PUT = 0x12
     OP_DELETE = 0x1A
 
+cdef str WRONG_RESULTS = "a transaction's results do not match its operations"
 cdef bytes COMPACTED = STATUS[Code.COMPACTED][1].encode()
 cdef bytes LEASE_NOT_FOUND = STATUS[Code.LEASE_NOT_FOUND][1].encode()
 
@@ -61,6 +68,14 @@ cdef void move_operation(kv_buf *body, uint8_t branch, uint8_t tag, kv_buf *part
     kv_buf_clear(part)
 
 
+cdef int64_t count_records(kv_slice response) noexcept:
+    cdef Fields f = fields_of(response.p, response.n)
+    cdef int64_t count = 0
+    while next_repeated(&f, 2):
+        count += 1
+    return count
+
+
 cdef class Template:
     """What the requests of one `workload.Operation` share. `number` names it in the tally."""
 
@@ -76,6 +91,8 @@ cdef class Template:
         self.txn_ops = operation.txn_ops
         self.limit_min, self.limit_max = operation.limits
         self.compact_at = keys.revision
+        if keys.verify and self.action == RANGE and self.limit_max:
+            keys.sort_model()
 
     def __dealloc__(self):
         kv_buf_free(&self.body)
@@ -83,7 +100,7 @@ cdef class Template:
 
 
 cdef class Request:
-    """One operation in progress. `encode` and `on_response` alternate until it is done."""
+    """One operation in progress. `encode` and `on_response` alternate until `end`."""
 
     cdef int begin(self, Template template, int64_t index, uint64_t random) except -1:
         cdef KeySet keys = template.keys
@@ -103,13 +120,10 @@ cdef class Request:
             self.key_count = min(self.key_count, keys.count - index)
         self.index = index
         self.start = None
-        self.revision = self.count = self.known = 0
+        self.revision = self.count = 0
         self.probes = self.probing = False
-        self.acknowledged = keys.revision
         if self.action == LIST or self.action == COUNT:
             self.start = keys.prefix
-            self.count_min = keys.live + keys.deletes.ended
-            self.count_max = keys.live - keys.puts.ended
         elif template.limit_max:
             key = keys.key(index)
             self.start = key.p[:key.n]
@@ -122,13 +136,13 @@ cdef class Request:
             self.revision = keys.revision_of(index)
         if not keys.verify:
             return 0
-        self.known = keys.revision_of(index)
         self.probes = template.begun % PROBE_PERIOD < 2
         template.begun += 1
         if self.probes and self.action in (SWAP, DELETE):
             # One probe compares with an older revision, and the other claims that the key is new.
             self.probing = True
-            self.revision = (self.known - 1) * (template.begun % 2) if self.known else NO_REVISION
+            known = self.revision
+            self.revision = (known - 1) * (template.begun % 2) if known else NO_REVISION
 
     cdef bytes encode(self):
         """Returns the next request, and sets `kind` and `stored_bytes`."""
@@ -159,9 +173,11 @@ cdef class Request:
             put_int_field(body, 0x08, self.lease)
         if body.err:
             raise MemoryError
+        self.end()
+        if self.keys.verify and self.kind in (KIND_PUT, KIND_TXN, KIND_RANGE):
+            self.ticket, self.has_ticket = self.keys.history.open(), True
         self.stored_bytes = 0
         if self.kind == KIND_PUT or self.kind == KIND_TXN:
-            self.writes().sent += self.key_count
             self.stored_bytes = body.n + self.key_count * overhead_bytes(self.keys)
             if not self.keys.revision_of(self.index):       # a new key is deleted in the end
                 self.stored_bytes += self.key_count * overhead_bytes(self.keys)
@@ -222,8 +238,10 @@ cdef class Request:
     cdef int on_error(self, bytes text) except -1:
         """Returns an Outcome."""
         if self.stored_bytes:
-            self.keys.uncertain += self.key_count
+            self.on_unknown_outcome()
         elif self.action == COMPACT and text == COMPACTED:
+            if self.probing:
+                self.keys.history.checked.compactions += 1
             return DONE if self.probing else NO_WORK
         elif self.action == REVOKE and text == LEASE_NOT_FOUND and self.keys.verify:
             return DONE if self.probing else self.wrong("a lease that was granted does not exist")
@@ -233,11 +251,23 @@ cdef class Request:
         self.problem = problem
         return WRONG
 
-    cdef Writes *writes(self) noexcept:
-        return &self.keys.deletes if self.action == DELETE else &self.keys.puts
+    cdef void end(self) noexcept:
+        """Ends the last encoded request, also if it was never sent."""
+        if self.has_ticket:
+            self.keys.history.close(self.ticket)
+            self.has_ticket = False
+
+    cdef void on_unknown_outcome(self) noexcept:
+        cdef int64_t index
+        self.keys.uncertain += self.key_count
+        if self.keys.verify:
+            for index in range(self.index, self.index + self.key_count):
+                self.keys.model.add_unknown(index, self.action == DELETE, 1)
 
     cdef int on_lease(self, kv_slice response) except -1:
         cdef int64_t lease = int_at(response, 2), seconds = int_at(response, 3)
+        if self.keys.verify:
+            self.keys.history.checked.leases += 1
         if self.action == GRANT:
             if self.keys.verify and (not lease or seconds < GRANT_SECONDS):
                 return self.wrong("a new lease has no ID, or too little time")
@@ -263,23 +293,17 @@ cdef class Request:
         cdef bint compares = self.action in (SWAP, DELETE), probed = self.probing
         cdef kv_slice otherwise
         if keys.verify and (problem := self.check_write(response)):
-            keys.uncertain += self.key_count
+            self.on_unknown_outcome()
             return self.wrong(problem)
         self.probing = False
         if compares and not int_at(response, 2):
-            self.writes().ended += self.key_count
             otherwise = bytes_at(bytes_at(response, 3), 1)
             self.revision = decode_record(bytes_at(otherwise, 2)).revision
             return NEXT_STEP if probed else CONFLICT
-        # The effect of a second write to a key that is not tracked is unknown, so it never ends.
-        if self.index + self.key_count <= keys.count or self.template.new_keys:
-            self.writes().ended += self.key_count
         if self.action == DELETE and not self.revision:
             self.key_count = 0                      # the key did not exist
-        keys.live += self.key_count if self.template.new_keys else 0
         for index in range(self.index, self.index + self.key_count):
-            keys.on_change(index, revision, 0 if self.action == DELETE else self.planned,
-                           self.revision if compares and index == self.index else -1)
+            keys.on_change(index, revision, 0 if self.action == DELETE else self.planned)
         return DONE
 
     cdef int on_range(self, kv_slice response) except -1:
@@ -289,9 +313,10 @@ cdef class Request:
         while next_repeated(&f, 2):
             self.key_count += 1
             last = f.data
-        if self.keys.verify and (
-                problem := self.check_range(response, header_revision(response), self.key_count)):
-            return self.wrong(problem)
+        if self.keys.verify:
+            self.keys.history.checked.reads += 1
+            if problem := self.check_range(response, header_revision(response), self.key_count):
+                return self.wrong(problem)
         if self.action == READ_MODIFY_WRITE:
             self.action = PUT
             self.key_count = 1
@@ -312,88 +337,95 @@ cdef class Request:
         cdef bint succeeded = self.action == PUT or int_at(response, 2)
         cdef int tag = OP_RANGE if not succeeded else OP_DELETE if self.action == DELETE else OP_PUT
         cdef kv_slice result = kv_slice(NULL, 0)
+        cdef bint changes = self.action != DELETE or self.revision != 0
+        self.keys.history.checked.writes += 1
         if self.action != PUT:
             while next_repeated(&f, 3):
                 result = bytes_at(f.data, tag >> 3)     # ResponseOp has the tags of RequestOp
-                results += result.p != NULL
+                if result.p == NULL:
+                    return WRONG_RESULTS
+                if header_revision(result) not in (0, revision):
+                    return "a transaction has several revisions"
+                results += 1
             if results != (self.key_count if succeeded else 1) or (
                     self.action == BATCH and not succeeded):
-                return "a transaction's results do not match its operations"
+                return WRONG_RESULTS
         if not succeeded:
             if decode_record(bytes_at(result, 2)).revision == self.revision:
                 return "a comparison failed although it was true"
-            return self.check_range(result, revision, bytes_at(result, 2).p != NULL)
-        if self.broke_comparison(revision):
-            return "a comparison succeeded although it was false"
-        if self.action == DELETE and int_at(result, 2) != (self.revision != 0):
+            return self.check_range(result, revision, count_records(result))
+        if self.probing and self.revision:
+            return FALSE_COMPARISON
+        if self.action == DELETE and int_at(result, 2) != changes:
             return "a delete reports the wrong number of keys"
-        if revision < self.acknowledged + (self.action != DELETE or self.revision != 0):
-            return "a write is older than an acknowledged write"
+        if revision < self.ticket.revision + changes:
+            return "a write is not newer than an earlier response"
+        if changes:
+            self.claim_write(revision)
+        else:
+            self.claim_absent(revision)
 
-    cdef bint broke_comparison(self, int64_t revision) noexcept:
-        """Returns whether a key changed between a comparison's revision and its write.
+    cdef int claim_write(self, int64_t revision) except -1:
+        cdef Write write = Write.__new__(Write)
+        write.index, write.count = self.index, self.key_count
+        write.stamp = 0 if self.action == DELETE else self.planned
+        write.compared = self.revision if self.action in (SWAP, DELETE) else -1
+        write.is_new = self.template.new_keys
+        self.keys.history.add(write, self.keys.model, revision, self.template.number)
 
-        Responses arrive in any order, so this write may be either of the two.
-        """
-        cdef KeySet keys = self.keys
-        cdef bint compares = self.action in (SWAP, DELETE)
-        cdef int64_t known, compared
-        if compares and self.revision == NO_REVISION:
-            return True
-        if self.index >= keys.count:
-            return False
-        known, compared = keys.revisions[self.index], keys.compared[self.index]
-        if abs(known) > revision:
-            if self.action == DELETE and not self.revision:
-                return False
-            return 0 < compared < revision or not (compared or keys.deletes.sent)
-        if compares and self.revision:
-            return abs(known) > self.revision
-        return compares and known > 0 and (
-            keys.deletes.sent - keys.deletes.ended == (self.action == DELETE))
+    cdef int claim_absent(self, int64_t revision) except -1:
+        cdef Read read = new_read(1)
+        read.facts[0].index = self.index
+        self.keys.history.add(read, self.keys.model, revision, self.template.number)
 
     cdef str check_range(self, kv_slice response, int64_t revision, int64_t returned):
         """Checks a RangeResponse with `returned` keys. `revision` is that of the header."""
-        cdef KeySet keys = self.keys
-        cdef Fields f = fields_of(response.p, response.n)
-        cdef Record record = decode_record(bytes_at(response, 2))
-        cdef kv_slice previous = kv_slice(NULL, 0)
-        cdef bint fresh = not self.template.serializable
-        cdef int order
         if problem := self.check_count(response, returned):
             return problem
-        if self.action not in (LIST, COUNT):
-            order = kv_slice_cmp(record.key, keys.key(self.index))
-            if not returned or (order > 0 and self.start is not None):
-                if fresh and self.known and not keys.deletes.sent:
-                    return "a key is missing"
-            elif order or (self.start is None and returned > 1):
-                return "another key was returned"
-            elif fresh and record.revision < self.known:
-                return "a value is stale"
-        if fresh and revision < self.acknowledged:
-            return "a read is older than an acknowledged write"
+        if revision < (NO_REVISION if self.template.serializable else self.ticket.revision):
+            return OLD_READ
+        self.keys.history.see(revision)
         if self.action == LIST:
             revision = self.revision or revision
-            previous = kv_slice(self.start, len(self.start) - 1)    # the last page's last key
-        while next_repeated(&f, 2):
+        if revision < self.keys.history.start:      # this member may have an earlier load's keys
+            self.keys.history.checked.skipped += 1
+        elif self.start is None and not returned:
+            self.claim_absent(revision)
+        else:
+            return self.check_records(response, revision, returned)
+
+    cdef str check_records(self, kv_slice response, int64_t revision, int64_t returned):
+        cdef KeySet keys = self.keys
+        cdef Fields f = fields_of(response.p, response.n)
+        cdef Record record
+        cdef kv_slice previous = kv_slice(NULL, 0)
+        cdef Read read = new_read(returned)
+        cdef int64_t i, index
+        for i in range(returned):
+            next_repeated(&f, 2)
             record = decode_record(f.data)
-            if problem := keys.check_record(record, revision, self.template.keys_only):
+            read.facts[i] = keys.fact_of(record)
+            index = read.facts[i].index
+            if problem := keys.check_record(record, index, revision, self.template.keys_only):
                 return problem
+            if self.start is None:
+                if index != self.index:
+                    return "another key was returned"
+            elif not i and kv_slice_cmp(record.key, whole(self.start)) < 0:
+                return "a key is outside the range"
             if kv_slice_cmp(record.key, previous) <= 0:
                 return "keys are out of order"
             previous = record.key
+        if self.start is not None and not self.revision:    # `check_count` covers later pages
+            read.count = int_at(response, 4)
+            read.first = self.index if self.action == RANGE else -1
+        keys.history.add(read, keys.model, revision, self.template.number)
 
     cdef str check_count(self, kv_slice response, int64_t returned):
-        cdef KeySet keys = self.keys
         cdef int64_t count = int_at(response, 4)
-        if self.action != COUNT and (returned != min(count, self.limit() or count)
-                                     or int_at(response, 3) != (count > returned)):
+        cdef int64_t wanted = 0 if self.action == COUNT else min(count, self.limit() or count)
+        cdef bint more = self.action != COUNT and count > returned
+        if count < 0 or returned != wanted or int_at(response, 3) != more:
             return "the number of keys does not match the count"
-        if self.action == LIST and self.revision:
-            return "the count changed between pages" if count != self.count else None
-        if self.action in (LIST, COUNT) and not self.template.serializable:
-            if count < self.count_min - keys.deletes.sent:
-                return "a key is missing"
-            if count > min(self.count_max + keys.puts.sent, keys.next_new):
-                return "there are too many keys"
+        if self.action == LIST and self.revision and count != self.count:
+            return "the count changed between pages"

@@ -56,6 +56,7 @@ cdef enum:
     GAP_NS = 500 * MS          # a time without any success that is worth reporting
     COMPACTION_TIMEOUTS = 30   # a compaction may take this many times as long as other requests
     LATENCY_STEPS = 256        # unsent requests whose waits differ by less share one sample
+    RESUMED_STREAMS = 8        # so many streams probe a resumption after the load
     WARM_UP_PARTS = 5          # the warm-up ends early if it uses a fifth of the allowed bytes
 
 # The rows of a plan.
@@ -247,12 +248,24 @@ cdef class SendLoop:
 
     cdef int finish_watches(self) except -1:
         self.last_event = self.now
+        self.wait_for_watches()
+        for stream in self.streams[:RESUMED_STREAMS]:
+            stream.probe_resumption()
+        for link in self.links:
+            self.flush_later(link)
+        self.send_due()
+        self.wait_for_watches()
         for stream in self.streams:
-            while not stream.is_current() and self.now < self.last_event + self.timeout:
-                if self.stopped:
+            if stream.is_current() or not self.stopped:
+                stream.finish(self.now)
+
+    cdef int wait_for_watches(self) except -1:
+        """Waits as long as events keep arriving."""
+        for stream in self.streams:
+            while not stream.is_current():
+                if self.stopped or self.now >= self.last_event + self.timeout:
                     return 0
                 self.step()
-            stream.finish(self.now)
 
     # --- waiting ----------------------------------------------------------------------------------
 
@@ -416,8 +429,8 @@ cdef class SendLoop:
             if type(waiter) is Client:
                 self.on_response(<Client> waiter, status, payload)
             elif status == MESSAGE:
-                self.last_event = self.now
-                waiter.on_message(payload, self.now)
+                if waiter.on_message(payload, self.now):
+                    self.last_event = self.now
             else:
                 waiter.on_end(payload.decode("utf-8", "replace") or "the stream ended", self.now)
 
@@ -457,6 +470,7 @@ cdef class SendLoop:
             self.waiting_since = 0
 
     cdef int release(self, Client client) except -1:
+        client.end()
         self.in_flight -= 1
         self.compactions -= client.action == COMPACT
         client.link = None

@@ -1,8 +1,11 @@
 """Times and checks the events of a stream of watches, which all watch one set of keys.
 
-Each response is one sample. Its latency runs from the planned time of its oldest put. With
-verification, every watch must see each acknowledged change once and in order. Counts and checksums
-show that without a record of the changes. Caller: send_loop.
+Each response is one sample. Its latency runs from the planned time of its oldest put.
+Caller: send_loop.
+
+Verification checks the order of a watch's responses here. Each event, and each stretch without
+one, is a claim for the history. A watch may lag too far for that, so its count and checksum are
+also compared with the acknowledged changes at the end.
 
 A server may ignore a progress request while a watch lags. So the stream repeats it every 100 ms, as
 Kubernetes does, and its latency runs from the first attempt.
@@ -10,13 +13,16 @@ Kubernetes does, and its latency runs from the first attempt.
 
 from libc.stdint cimport int64_t, uint64_t
 
-from kvnode._core.bytes.buf cimport kv_slice, kv_slice_cmp
+from kvnode._core.bytes.buf cimport kv_slice
 from kvnode._core.bytes.protobuf_fields cimport Fields, fields_of, next_repeated
+from kvnode._core.loadgen.history cimport Event, History, Previous, Quiet
 from kvnode._core.loadgen.key_set cimport (
-    KeySet, Record, bytes_at, decode_record, header_revision, int_at, whole,
+    KeySet, Record, bytes_at, decode_record, header_revision, int_at, scatter, whole,
 )
+from kvnode._core.loadgen.model cimport Fact
 from kvnode._core.loadgen.tally cimport Tally
 
+from kvnode._core.loadgen.history import MISSING_EVENTS, WRONG_PREVIOUS
 from kvnode.base.protobuf_wire import encode_fields
 
 INCOMPLETE = "events did not arrive"
@@ -25,23 +31,45 @@ PROGRESS_REQUEST = b"\x1a\x00"
 cdef enum:
     ALL_WATCHES = -1           # the id in the answer to a progress request
     ASK_AGAIN_NS = 100_000_000
+    PROBE_NS = 1_000_000_000   # between the progress requests that verification adds
+    EVENT_DELETE = 1
+
+# What a watch has seen.
+cdef struct Seen:
+    int64_t revision           # everything up to here
+    int64_t last_revision      # of its last event, or the one before its start
+    int64_t last_events        # of that revision
+    int64_t last_index
+    int64_t changes            # these two follow the fields of the KeySet
+    uint64_t checksum
+
+
+cdef inline uint64_t add_to_digest(uint64_t digest, Fact fact) noexcept:
+    digest = scatter(scatter(digest + fact.index) + fact.revision)
+    return scatter(scatter(scatter(digest + fact.created) + fact.version) + fact.stamp)
+
+
+cdef str check_order(Seen *seen, int64_t index, int64_t at):
+    """Returns why an event must not come next, or None. A transaction's keys are consecutive."""
+    if at < seen.last_revision or (at == seen.last_revision and not seen.last_events):
+        return "events are out of order"
+    if at == seen.last_revision:
+        if index != seen.last_index + 1:
+            return MISSING_EVENTS
+        if at <= seen.revision:
+            return "a revision's events are split over several responses"
+    elif at <= seen.revision:
+        return "a progress notification came before its events"
 
 
 cdef class Watch:
-    cdef int64_t revision      # it has seen everything up to here
-    cdef int64_t notified      # the revision of the last progress notification
-    cdef bint created
-    cdef int64_t changes       # these two follow the fields of the KeySet
-    cdef uint64_t checksum
+    cdef Seen seen
+    cdef int64_t opened_after  # the revision before its start on this call
+    cdef bint created          # on this call
+    cdef bint is_probe         # it is not measured
 
     def __init__(self, KeySet keys, revision):
-        self.revision = revision
-        self.changes = keys.changes
-        self.checksum = keys.checksum
-
-    cdef void on_progress(self, int64_t revision) noexcept:
-        self.notified = revision
-        self.revision = max(self.revision, revision)
+        self.seen = Seen(revision, revision, 0, 0, keys.changes, keys.checksum)
 
 
 cdef class WatchStream:
@@ -55,15 +83,18 @@ cdef class WatchStream:
     cdef KeySet keys
     cdef Tally tally
     cdef dict watches          # by id
-    cdef list canceled
+    cdef dict canceled
+    cdef Seen earlier          # what a watch had seen before the stream's last events
     cdef bint prev_kv, progress_notify
     cdef object call
     cdef double phase
     cdef int64_t ask_every     # 0 if it never asks for progress
     cdef int64_t ask_at        # when the next request or repetition is due; 0 before the load
     cdef int64_t asked_at      # 0 unless a request is unanswered
+    cdef int64_t probe_at
     cdef readonly bint is_open
     cdef readonly str error    # why a watch or the stream last ended
+    cdef readonly int64_t compacted         # the highest compact revision in a cancellation
     cdef readonly int64_t lacks_previous    # the last event's revision that had no previous value
 
     def __init__(self, number, KeySet keys not None, watchers, revision, Tally tally, phase):
@@ -74,19 +105,33 @@ cdef class WatchStream:
         self.progress_notify = watchers.progress_notify
         self.ask_every = int(watchers.progress_every * 1e9)
         self.phase = phase
-        self.canceled = []
+        self.canceled = {}
         self.watches = {id: Watch(keys, revision) for id in range(1, watchers.per_stream + 1)}
 
     def open(self, call):
         """Creates the watches on a new call. Each resumes after its last event or notification."""
-        cdef Watch watch
         self.call = call
         self.is_open = True
         for id, watch in self.watches.items():
-            create = encode_fields([
-                (1, self.keys.prefix), (2, self.keys.end), (3, watch.revision + 1),
-                (4, self.progress_notify), (6, self.prev_kv), (7, id)])
-            call.send(encode_fields([(1, create)]), False)
+            self.create(id, watch)
+
+    cdef int create(self, id, Watch watch) except -1:
+        watch.created = False
+        watch.opened_after = watch.seen.revision
+        create = encode_fields([
+            (1, self.keys.prefix), (2, self.keys.end), (3, watch.opened_after + 1),
+            (4, self.progress_notify), (6, self.prev_kv), (7, id)])
+        self.call.send(encode_fields([(1, create)]), False)
+
+    def probe_resumption(self):
+        """With verification, adds a watch in the past, which must get the last events again."""
+        if self.keys.verify and self.is_open and self.earlier.revision and self.is_current():
+            self.send_progress_request()    # so that even a short load gets a notification
+            watch = Watch(self.keys, 0)
+            watch.seen, watch.is_probe = self.earlier, True
+            id = len(self.watches) + len(self.canceled) + 1
+            self.watches[id] = watch
+            self.create(id, watch)
 
     def ask_progress(self, int64_t now, bint running, int64_t timeout):
         """Sends a progress request if one is due, and returns whether it did.
@@ -97,12 +142,27 @@ cdef class WatchStream:
             self.tally.give_up(self.number + 1, now, now - self.asked_at, "timed out")
             self.plan_next_request()
         if not (self.ask_every and (running or self.asked_at)):
-            return False
+            return self.keys.verify and self.probe_progress(now)
         self.ask_at = self.ask_at or now + <int64_t> (self.phase * self.ask_every)
         if now < self.ask_at:
             return False
         self.asked_at = self.asked_at or now
         self.ask_at = now + ASK_AGAIN_NS
+        return self.send_progress_request()
+
+    cdef bint probe_progress(self, int64_t now) except -1:
+        """Asks for a notification only to check it. Nothing waits for the answer."""
+        if now < self.probe_at or not self.send_progress_request():
+            return False
+        self.probe_at = now + PROBE_NS
+        return True
+
+    cdef bint send_progress_request(self) except -1:
+        """In etcd, the answer could overtake the events of a watch that is still being created."""
+        cdef Watch watch
+        for watch in self.watches.values():
+            if not watch.created:
+                return False
         if self.is_open:
             self.call.send(PROGRESS_REQUEST, False)
         return self.is_open
@@ -115,7 +175,7 @@ cdef class WatchStream:
         """Returns whether all watches exist, and no event or notification is outstanding."""
         cdef Watch watch
         for watch in self.watches.values():
-            if not watch.created or watch.revision < self.keys.revision:
+            if not watch.created or watch.seen.revision < self.keys.revision:
                 return False
         return not self.asked_at
 
@@ -125,81 +185,161 @@ cdef class WatchStream:
         self.tally.fail(self.number, now, error)
 
     def on_message(self, bytes message, int64_t now):
+        """Returns whether the message had events."""
         cdef kv_slice response = whole(message)
+        cdef bint has_events = bytes_at(response, 11).p != NULL
         id = int_at(response, 2)
         cdef Watch watch = self.watches.get(id)
-        if bytes_at(response, 11).p != NULL and watch is not None:
+        if self.keys.verify:
+            self.keys.history.see(header_revision(response))
+        if has_events and watch is not None:
             self.on_events(watch, response, now)
         elif int_at(response, 4):
             self.on_cancel(id, response, now)
-        elif id == ALL_WATCHES:
+        elif id == ALL_WATCHES and not has_events:
             for watch in self.watches.values():
-                watch.on_progress(header_revision(response))
+                self.on_progress(watch, header_revision(response))
             if self.asked_at:
                 self.tally.succeed(self.number + 1, now, now - self.asked_at, 0)
                 self.plan_next_request()
-        elif watch is not None and int_at(response, 3):
+        elif watch is None:
+            if id not in self.canceled:
+                self.wrong("a response is for a watch that does not exist")
+        elif int_at(response, 3):
+            if watch.created:
+                self.wrong("a watch was created twice")
             watch.created = True
-        elif watch is not None:
-            watch.on_progress(header_revision(response))
+        else:
+            self.on_progress(watch, header_revision(response))
+        return has_events
+
+    cdef int wrong(self, str problem) except -1:
+        if self.keys.verify:
+            self.tally.wrong(self.number, problem)
+
+    cdef int on_progress(self, Watch watch, int64_t revision) except -1:
+        if watch.is_probe:      # this may answer a request from before the watch existed
+            return 0
+        # A watch may have resumed on a member that lags, so only this call's responses count.
+        if revision < watch.seen.revision and watch.seen.revision > watch.opened_after:
+            self.wrong("a progress notification is behind what its watch has seen")
+        if self.keys.verify:
+            self.keys.history.checked.notifications += 1
+            if revision > watch.seen.revision:
+                self.claim_quiet(&watch.seen, revision)
+        watch.seen.revision = max(watch.seen.revision, revision)
 
     cdef int on_cancel(self, id, kv_slice response, int64_t now) except -1:
         cdef kv_slice reason = bytes_at(response, 6)
         cdef int64_t compacted = int_at(response, 5)
         cdef Watch watch = self.watches.pop(id, None)
+        cdef int64_t needed = 0
         if watch is not None:
-            self.canceled.append(watch)
-        if reason.n or compacted > (watch.revision + 1 if watch else 0):
-            self.error = reason.p[:reason.n].decode("utf-8", "replace") or "events were compacted"
-            self.tally.fail(self.number, now, self.error)
-        else:
+            self.canceled[id] = watch
+            # In etcd, a progress notification does not move a watch on.
+            needed = max(watch.seen.last_revision, watch.opened_after) + 1
+        if not reason.n and compacted <= needed:
             self.error = "a watch was canceled without a reason"
             self.tally.wrong(self.number, self.error)
+        elif watch is None or not watch.is_probe:
+            self.error = reason.p[:reason.n].decode("utf-8", "replace") or "events were compacted"
+            self.tally.fail(self.number, now, self.error)
+        self.compacted = max(self.compacted, compacted)
 
     cdef int on_events(self, Watch watch, kv_slice response, int64_t now) except -1:
         cdef Fields f = fields_of(response.p, response.n)
         cdef kv_slice last = kv_slice(NULL, 0)
         cdef int64_t stamp = 0, count = 0
+        self.earlier = watch.seen
         while next_repeated(&f, 11):
             last = f.data
             stamp = stamp or self.keys.stamp_of(decode_record(bytes_at(last, 2)).value)
             count += 1
             if self.keys.verify:
-                self.check_event(watch, last)
-        watch.changes += count
-        watch.revision = decode_record(bytes_at(last, 2)).revision
-        self.tally.succeed(self.number, now, now - stamp if 0 < stamp <= now else -1, count)
+                self.check_event(&watch.seen, last)
+        watch.seen.changes += count
+        watch.seen.revision = watch.seen.last_revision = decode_record(bytes_at(last, 2)).revision
+        if self.keys.verify:
+            self.keys.history.checked.events += count
+            if not watch.created:
+                self.wrong("events came before their watch was created")
+            if header_revision(response) < watch.seen.revision:
+                self.wrong("an event is newer than its response")
+        if not watch.is_probe:
+            self.tally.succeed(self.number, now, now - stamp if 0 < stamp <= now else -1, count)
 
-    cdef int check_event(self, Watch watch, kv_slice event) except -1:
+    # --- verification -----------------------------------------------------------------------------
+
+    cdef int check_event(self, Seen *seen, kv_slice event) except -1:
+        """`seen.revision` is still that of the response before."""
+        cdef KeySet keys = self.keys
         cdef Record record = decode_record(bytes_at(event, 2))
-        cdef Record previous = decode_record(bytes_at(event, 3))
-        cdef bint deleted = int_at(event, 1)
-        if record.revision <= watch.notified:
-            self.tally.wrong(self.number, "a progress notification came before its events")
-        elif record.revision < watch.revision:
-            self.tally.wrong(self.number, "events are out of order")
-        if self.keys.index_of(record.key) < 0 or not (deleted or self.keys.is_intact(record)):
-            self.tally.wrong(self.number, "a value was never written to its key")
-        if self.prev_kv and record.version != 1:
-            if not previous.key.n:      # this is right if a compaction has discarded it
-                self.lacks_previous = max(self.lacks_previous, record.revision)
-            elif not (self.keys.is_intact(previous) and previous.revision < record.revision
-                      and kv_slice_cmp(previous.key, record.key) == 0
-                      and (deleted or previous.version == record.version - 1)):
-                self.tally.wrong(self.number, "an event has the wrong previous value")
-        watch.revision = record.revision
-        watch.checksum += self.keys.checksum_of(
-            self.keys.id_of(record.key), record.revision,
-            0 if deleted else self.keys.stamp_of(record.value) or 1)
+        cdef Fact fact = keys.fact_of(record)
+        cdef int64_t kind = int_at(event, 1), at = record.revision
+        problem = None
+        if not kind:
+            problem = keys.check_record(record, fact.index, at, False)
+        elif kind != EVENT_DELETE or fact.index < 0 or record.value.n or record.version:
+            problem = "an event is neither a put nor a delete of a known key"
+        else:
+            fact.revision = 0
+        if problem := problem or check_order(seen, fact.index, at):
+            self.wrong(problem)
+        else:
+            self.claim_event(seen, fact, decode_record(bytes_at(event, 3)), at)
+        seen.last_events = seen.last_events + 1 if at == seen.last_revision else 1
+        seen.last_revision, seen.last_index = at, fact.index
+        seen.checksum += keys.checksum_of(scatter(fact.index), at, 0 if kind else fact.stamp or 1)
+
+    cdef int claim_event(self, Seen *seen, Fact fact, Record previous, int64_t at) except -1:
+        cdef KeySet keys = self.keys
+        cdef History history = keys.history
+        cdef Event claim
+        cdef Fact before = fact
+        cdef uint64_t digest = add_to_digest(
+            scatter(scatter(scatter(at) + seen.last_revision) + seen.last_events), fact)
+        if previous.key.n:
+            before = keys.fact_of(previous)
+            if before.index != fact.index or keys.check_record(previous, fact.index, at - 1, False):
+                return self.wrong(WRONG_PREVIOUS)
+            digest = add_to_digest(digest, before)
+        elif self.prev_kv and fact.version != 1:    # this is right if a compaction has discarded it
+            self.lacks_previous = max(self.lacks_previous, at)
+        if not history.is_new(digest):
+            return 0
+        if at > seen.last_revision:
+            self.claim_quiet(seen, at - 1)
+        if previous.key.n:
+            claim = Previous.__new__(Previous)
+            claim.fact = before
+            history.add(claim, keys.model, at - 1, self.number)
+        claim = Event.__new__(Event)
+        claim.fact = fact
+        history.add(claim, keys.model, at, self.number)
+
+    cdef int claim_quiet(self, Seen *seen, int64_t until) except -1:
+        cdef Quiet claim = Quiet.__new__(Quiet)
+        claim.since, claim.events = seen.last_revision, seen.last_events
+        self.keys.history.add(claim, self.keys.model, until, self.number)
 
     def finish(self, int64_t now):
-        """Compares what each watch saw with the acknowledged changes."""
+        """Compares what each watch saw with the acknowledged changes.
+
+        Events may take any time. So a watch that is still behind is incomplete, but not wrong.
+        """
         cdef Watch watch
         cdef KeySet keys = self.keys
-        for watch in [*self.watches.values(), *self.canceled]:
-            if not (keys.verify and self.is_open) or watch in self.canceled:
-                if watch.changes < keys.changes:
+        cdef int64_t extra
+        for id, watch in (self.watches | self.canceled).items():
+            extra = watch.seen.changes - keys.changes
+            is_behind = watch.seen.revision < keys.revision
+            if watch.is_probe and id in self.canceled:
+                continue
+            if is_behind or not keys.verify:
+                if is_behind or extra < 0:
                     self.tally.fail(self.number, now, INCOMPLETE)
-            elif not 0 <= watch.changes - keys.changes <= keys.uncertain or (
-                    watch.changes == keys.changes and watch.checksum != keys.checksum):
-                self.tally.wrong(self.number, "events are missing, repeated or changed")
+            elif not 0 <= extra <= keys.uncertain or (
+                    not extra and watch.seen.checksum != keys.checksum):
+                self.wrong(MISSING_EVENTS)
+            else:
+                keys.history.checked.resumptions += watch.is_probe

@@ -18,6 +18,7 @@ def lying_proxy(
     intercept: Callable[[Any], Any] | None = None,
 ) -> Iterator[str]:
     """Yields the proxy's URL. `lie` edits each response of `method`, such as "Range", in place.
+    It may also yield responses to send before that one.
 
     intercept: edits the only request of a call in place, or returns a response of its own.
     """
@@ -43,7 +44,8 @@ def lying_proxy(
             requests = iter([request.SerializeToString()])
         for data in send(requests):
             response = getattr(rpc_pb2, f"{stem}Response").FromString(data)
-            lie(response)
+            if isinstance(added := lie(response), Iterator):
+                yield from (one.SerializeToString() for one in added)
             yield response.SerializeToString()
 
     with ThreadPoolExecutor(16) as pool, grpc.insecure_channel(address) as channel:

@@ -78,7 +78,9 @@ def test_a_load_that_the_quota_cut_short_meets_no_objective() -> None:
 
 def test_a_run_that_could_not_be_checked_does_not_claim_to_be_correct() -> None:
     unchecked = measurement([100])
-    assert "correct" in conclusions(run_of(unchecked))[-1]
+    unchecked.checked = {"writes": 1200, "reads": 0}
+    said = conclusions(run_of(unchecked))[-1]
+    assert "1,200 writes" in said and "Not checked: reads" in said and "correct" not in said
     unchecked.findings.append("the keys could not be read back")
     assert failures(run_of(unchecked)) and not conclusions(run_of(unchecked))
 
@@ -92,6 +94,15 @@ def test_a_run_that_mostly_fails_has_failed(
     run = run_of(measurement([100] * 100), bad := measurement([100] * 10, failed))
     run.objectives, bad.gaps = objectives, [(1 - gap, 10)]
     assert (not failures(run)) == passes
+
+
+@pytest.mark.parametrize("unsent", [1, 30])
+def test_a_run_with_many_unsent_requests_is_not_green(unsent: int) -> None:
+    run = run_of(behind := measurement([100] * 100))
+    run.objectives = ""
+    behind.operations[ALL].errors["not sent: no connection"] = unsent
+    assert bool(conclusions(run)) == (unsent == 1)
+    assert ("30 of 130 requests were never sent" in "".join(notes(run))) == (unsent == 30)
 
 
 def test_a_slow_last_response_does_not_stretch_the_time() -> None:

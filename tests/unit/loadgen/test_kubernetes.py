@@ -74,10 +74,11 @@ def test_a_compaction_is_physical_as_the_file_says(node: Node, name: str, physic
 def test_an_ignored_progress_request_is_repeated_until_the_timeout() -> None:
     sent: list[Any] = []
     call = SimpleNamespace(send=lambda data, _: sent.append(rpc_pb2.WatchRequest.FromString(data)))
-    stream = WatchStream(0, KeySet(b"/a/", 1, 0, (1, 1), False),
+    stream = WatchStream(0, KeySet(b"/a/", 1, 0, (1, 1), None),
                          Watchers(progress_notify=True, progress_every=10), 5, Tally(), 0.5)
     stream.open(call)
     assert sent.pop().create_request.progress_notify
+    stream.on_message(rpc_pb2.WatchResponse(watch_id=1, created=True).SerializeToString(), 0)
 
     def asked(first_ms: int, last_ms: int, running: bool = True) -> list[int]:
         return [ms for ms in range(first_ms, last_ms, 50)

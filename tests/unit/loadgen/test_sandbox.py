@@ -204,6 +204,7 @@ def test_the_generator_says_when_it_was_the_limit(node: Node) -> None:
     workload = read_workload("range", preload=False, rate=200, warm_up=0, duration=600)
     measurement = load(url(node), workload, Disturbance(hold_the_interpreter, 100))
     assert measurement.generator_limited and "The generator was the limit" in measurement.notes[0]
+    assert any("No read found a key" in note for note in measurement.notes)
 
 
 @pytest.mark.slow(seconds=10)

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import itertools
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any, NamedTuple
 
@@ -124,6 +124,37 @@ def ignore_last_put(request: Any) -> None:
         request.success[2].request_put.key = b"elsewhere"
 
 
+def backdate(response: Any) -> None:
+    shift(response.kvs, "mod_revision", -1)
+    shift(response.kvs, "create_revision", -1)
+
+
+def find_nothing(response: Any) -> None:
+    response.CopyFrom(rpc_pb2.RangeResponse(header=response.header))
+
+
+def notify_late(response: Any) -> None:
+    if response.watch_id == -1:
+        response.header.revision -= 1
+
+
+def split_revisions(response: Any) -> Iterator[Any]:
+    while len(response.events) > 1:
+        yield rpc_pb2.WatchResponse(
+            header=response.header, watch_id=response.watch_id, events=[response.events.pop(0)])
+
+
+def step_back() -> Edit:
+    """Each read by itself is possible, because other clients may write."""
+    steps = itertools.cycle([1, 0])
+    return lambda response: response.kvs and shift([response.header], "revision", next(steps))
+
+
+def resume_too_late(response: Any) -> None:
+    if response.watch_id == 2:
+        del response.events[:1]
+
+
 class Lie(NamedTuple):
     operations: str
     method: str
@@ -133,15 +164,16 @@ class Lie(NamedTuple):
 
 
 FALSE_COMPARISON = "a comparison succeeded although it was false"
-OLD_READ = "a read is older than an acknowledged write"
+OLD_READ = "a read is older than an earlier response"
 BAD_COUNT = "the number of keys does not match the count"
 BAD_VALUE = "a value was never written to its key"
 BAD_EVENTS = "events are missing, repeated or changed"
 STALE = "a value is stale"
 LIES = {
-    "put-old-revision": Lie("put", "Put", "a write is older than an acknowledged write",
+    "put-old-revision": Lie("put", "Put", "a write is not newer than an earlier response",
                             lambda r: setattr(r.header, "revision", 2)),
-    "put-lost": Lie("put", "Put", "puts were lost, or executed twice", request=lose_one_put()),
+    "put-lost": Lie("put", "Put", "a key's version or create revision does not match its writes",
+                    request=lose_one_put()),
     "put-without-lease": Lie("put", "Put", "a key has the wrong lease",
                              request=lambda r: r.ClearField("lease")),
     "insert-lost": Lie("insert", "Put", "a key is missing", request=lose_one_put()),
@@ -162,12 +194,12 @@ LIES = {
     "read-modify-write-stale": Lie("read-modify-write", "Range", STALE, replay(first_key)),
     "range-damaged": Lie("range", "Range", BAD_VALUE, lambda r: damage(r.kvs)),
     "range-stale": Lie("put range", "Range", STALE, replay(first_key)),
-    "range-older": Lie("range", "Range", STALE, lambda r: shift(r.kvs, "mod_revision", -1)),
-    "range-missing": Lie("range", "Range", "a key is missing", lambda r: r.kvs and r.Clear()),
-    "scan-older": Lie("scan", "Range", STALE, lambda r: shift(r.kvs, "mod_revision", -1)),
-    "scan-missing": Lie("scan", "Range", "a key is missing", lambda r: r.kvs and r.Clear()),
+    "range-older": Lie("range", "Range", STALE, backdate),
+    "range-missing": Lie("range", "Range", "a key is missing", find_nothing),
+    "scan-older": Lie("scan", "Range", STALE, backdate),
+    "scan-missing": Lie("scan", "Range", "a key is missing", find_nothing),
     "list-stale": Lie("put list", "Range", STALE, replay(first_key)),
-    "list-with-deleted-keys": Lie("delete list", "Range", "there are too many keys",
+    "list-with-deleted-keys": Lie("delete list", "Range", STALE,
                                   replay(lambda r: r.count > 0 or object())),
     "list-old-revision": Lie("list", "Range", OLD_READ,
                              lambda r: shift([r.header], "revision", -1)),
@@ -203,6 +235,12 @@ LIES = {
                          lambda r: r.events.extend(r.events[-1:])),
     "watch-early-progress": Lie("put watch", "Watch",
                                 "a progress notification came before its events", notify_early),
+    "range-steps-back": Lie("range", "Range", OLD_READ, step_back()),
+    "watch-late-progress": Lie("put watch", "Watch", "a progress notification is behind what its "
+                               "watch has seen", notify_late),
+    "watch-splits": Lie("batch watch", "Watch",
+                        "a revision's events are split over several responses", split_revisions),
+    "watch-resumes-late": Lie("batch watch", "Watch", BAD_EVENTS, resume_too_late),
     "watch-skips": Lie("put watch", "Watch", BAD_EVENTS, skip_second_version),
 }
 QUICK = ("swap-ignores-comparison", "list-stale", "watch-canceled")

@@ -1,0 +1,77 @@
+"""Puts what responses claim into the order of revisions. See history.pyx."""
+
+from libc.stdint cimport int64_t, uint64_t
+
+from kvnode._core.loadgen.model cimport Fact, Model
+from kvnode._core.loadgen.tally cimport Tally
+
+cdef struct Checked:
+    int64_t writes, reads, leases, compactions, events, notifications, resumptions, skipped
+
+# An open request.
+cdef struct Ticket:
+    int64_t revision           # the highest that was seen before it was sent
+    int group
+
+
+cdef class Claim:
+    cdef Model model
+    cdef int64_t at                    # its revision
+    cdef int64_t position              # a write comes before the other claims of its revision
+    cdef int64_t size_bytes
+    cdef int number                    # of its operation in the tally
+
+    cdef str check(self)
+
+
+cdef class Write(Claim):
+    cdef int64_t index, count          # its keys
+    cdef int64_t stamp                 # 0 for a delete
+    cdef int64_t compared              # the first key's revision before; -1 without a comparison
+    cdef bint is_new
+
+
+cdef class Read(Claim):
+    cdef Fact *facts
+    cdef int64_t fact_count
+    cdef int64_t count                 # of the keys from `first` on; -1 if it claims none
+    cdef int64_t first                 # -1 for the whole set
+
+
+cdef class Event(Claim):
+    cdef Fact fact
+
+
+cdef class Previous(Event):
+    pass
+
+
+cdef class Quiet(Claim):
+    cdef int64_t since                 # the revision of the watch's last event
+    cdef int64_t events                # of that revision; 0 if the watch began after it
+
+
+cdef class History:
+    cdef readonly int64_t revision     # the highest in any response
+    cdef int64_t start                 # the models know nothing of earlier revisions
+    cdef int64_t settled
+    cdef int64_t position              # of the last claim that has left `claims`
+    cdef list claims                   # sorted by position
+    cdef int64_t size_bytes, window_bytes
+    cdef Ticket next_ticket
+    cdef int64_t[2] open_requests      # by group
+    cdef uint64_t[::1] digests
+    cdef Tally tally
+    cdef Checked checked
+
+    cdef Ticket open(self) noexcept
+    cdef void close(self, Ticket ticket) noexcept
+    cdef void see(self, int64_t revision) noexcept
+    cdef bint is_new(self, uint64_t digest) noexcept
+    cdef int add(self, Claim claim, Model model, int64_t at, int number) except -1
+    cdef int insert(self, Claim claim) except -1
+    cdef int advance(self, int64_t bytes_max) except -1
+    cdef int check(self, Claim claim) except -1
+
+
+cdef Read new_read(int64_t fact_count)

@@ -1,0 +1,221 @@
+"""Checks that one history explains all responses and events. Callers: requests, watch_stream.
+
+etcd promises that operations have one order, which their revisions give, and which agrees with real
+time. So each response makes a *claim* about a revision. Responses arrive in any order. The history
+sorts their claims, executes the writes on a model, and compares all other claims with it.
+
+Invariants:
+  1. A write's revision is above all that were seen before it was sent. Its caller checks that.
+  2. A claim is checked only when its revision is *settled*: by 1, no open write can get that
+     revision or a lower one.
+  3. Claims wait until they fill a window, so that a watch or a member that lags still meets the
+     model of its revision. If a slow request holds up WINDOWS_MAX of them, only writes are added.
+"""
+
+cimport cython
+from libc.stdlib cimport calloc, free
+from libc.string cimport memset
+
+import numpy as np
+
+cdef enum:
+    CLAIM_BYTES = 128
+    WINDOWS_MAX = 8
+    STEP_BYTES = 32 << 10      # checking so many at a time does not show in the latencies
+    DIGESTS = 1 << 16
+
+cdef int64_t REVISION_MAX = 1LL << 61      # so that a position can't overflow
+
+MISSING_EVENTS = "events are missing, repeated or changed"
+WRONG_PREVIOUS = "an event has the wrong previous value"
+FALSE_COMPARISON = "a comparison succeeded although it was false"
+
+
+# Claims form no cycles, and a collection that visited them would pause the load.
+@cython.no_gc
+cdef class Claim:
+    """What a response says about one set of keys at one revision."""
+
+    cdef str check(self):
+        """Returns what is wrong, or None."""
+        raise NotImplementedError
+
+
+@cython.no_gc
+cdef class Write(Claim):
+    """These keys were changed."""
+
+    cdef str check(self):
+        cdef int64_t index
+        problem = None
+        if self.compared >= 0:
+            problem = self.model.check_key(Fact(self.index, self.compared, 0, 0, 0), self.at - 1)
+        for index in range(self.index, self.index + self.count):
+            self.model.write(index, self.at, self.stamp, self.is_new)
+        return FALSE_COMPARISON if problem else None
+
+
+@cython.no_gc
+cdef class Read(Claim):
+    """The keys were like this."""
+
+    def __dealloc__(self):
+        free(self.facts)
+
+    cdef str check(self):
+        cdef int64_t i, last = self.fact_count - 1
+        for i in range(self.fact_count):
+            if problem := self.model.check_key(self.facts[i], self.at):
+                return problem
+        if self.count < 0:
+            return None
+        problem = self.model.check_count(self.count, self.first, -1, self.at)
+        if problem or self.first < 0 or last < 0:
+            return problem
+        # A scan has left out no key before its last.
+        return self.model.check_count(last, self.first, self.facts[last].index, self.at)
+
+
+cdef Read new_read(int64_t fact_count):
+    """Returns a claim without a count, whose facts are all zero."""
+    cdef Read read = Read.__new__(Read)
+    read.facts = <Fact *> calloc(fact_count or 1, sizeof(Fact))
+    if read.facts == NULL:
+        raise MemoryError
+    read.fact_count = fact_count
+    read.size_bytes = fact_count * sizeof(Fact)
+    read.count = read.first = -1
+    return read
+
+
+@cython.no_gc
+cdef class Event(Claim):
+    """A watch saw this change."""
+
+    cdef str check(self):
+        if self.fact.revision:
+            return self.model.check_key(self.fact, self.at)
+        return self.model.check_delete(self.fact.index, self.at)
+
+
+@cython.no_gc
+cdef class Previous(Event):
+    """An event of the next revision replaced this."""
+
+    cdef str check(self):
+        if self.model.check_key(self.fact, self.at):
+            return WRONG_PREVIOUS
+
+
+@cython.no_gc
+cdef class Quiet(Claim):
+    """Nothing was written after a watch's last event."""
+
+    cdef str check(self):
+        cdef Model model = self.model
+        if model.last_write > self.at:
+            model.skipped += 1
+        elif model.last_write > self.since or (
+                model.last_write == self.since and self.events not in (0, model.last_write_keys)):
+            return MISSING_EVENTS
+
+
+cdef class History:
+    """The claims about all key sets of a workload, from `revision` on."""
+
+    def __init__(self, revision, window_bytes):
+        self.revision = self.start = revision
+        self.window_bytes = window_bytes
+        self.claims = []
+        self.digests = np.zeros(DIGESTS, np.uint64)
+
+    def begin(self, Tally tally not None):
+        """Starts a measurement, whose wrong responses go to `tally`."""
+        self.tally = tally
+        memset(&self.checked, 0, sizeof(Checked))
+
+    def finish(self):
+        """Checks the remaining claims, when no request is open. Returns the fields of Checked."""
+        self.settled = self.next_ticket.revision = self.revision
+        self.advance(self.size_bytes)
+        self.position = 2 * self.revision + 1
+        return self.checked
+
+    cdef Ticket open(self) noexcept:
+        self.open_requests[self.next_ticket.group] += 1
+        return Ticket(self.revision, self.next_ticket.group)
+
+    cdef void close(self, Ticket ticket) noexcept:
+        """Ends a request, after its claim was added.
+
+        Requests join the newer of two groups. When the older one is empty, the revision at which
+        the newer one began is settled, and the next group begins.
+        """
+        cdef int older = 1 - self.next_ticket.group
+        self.open_requests[ticket.group] -= 1
+        if not self.open_requests[older]:
+            self.settled = self.next_ticket.revision
+            self.next_ticket = Ticket(self.revision, older)
+
+    cdef void see(self, int64_t revision) noexcept:
+        self.revision = max(self.revision, min(revision, REVISION_MAX))
+
+    cdef bint is_new(self, uint64_t digest) noexcept:
+        """Many watches make the same claims. Returns False if this digest came recently."""
+        if self.digests[digest % DIGESTS] == digest:
+            return False
+        self.digests[digest % DIGESTS] = digest
+        return True
+
+    cdef int add(self, Claim claim, Model model, int64_t at, int number) except -1:
+        cdef bint is_write = type(claim) is Write
+        if not 0 < at <= REVISION_MAX:
+            return self.tally.wrong(number, "a revision is impossible")
+        claim.model, claim.at, claim.number = model, at, number
+        claim.position = 2 * at + (not is_write)
+        claim.size_bytes += CLAIM_BYTES
+        self.see(at)
+        if claim.position <= self.position:
+            self.check(claim)
+        elif is_write or self.size_bytes < WINDOWS_MAX * self.window_bytes:
+            self.insert(claim)
+        else:
+            self.checked.skipped += 1
+        if self.size_bytes > self.window_bytes:
+            self.advance(STEP_BYTES)
+
+    cdef int insert(self, Claim claim) except -1:
+        """Searches from the end, where most claims belong."""
+        cdef Py_ssize_t middle, high = len(self.claims), low = high, step = 1
+        while low and (<Claim> self.claims[low - 1]).position > claim.position:
+            high, low, step = low - 1, max(low - step, 0), 2 * step
+        while low < high:
+            middle = (low + high) // 2
+            if (<Claim> self.claims[middle]).position > claim.position:
+                high = middle
+            else:
+                low = middle + 1
+        self.claims.insert(low, claim)
+        self.size_bytes += claim.size_bytes
+
+    cdef int advance(self, int64_t bytes_max) except -1:
+        """Checks about so many bytes of the oldest claims, if they are settled."""
+        cdef Claim claim
+        cdef Py_ssize_t done = 0
+        cdef int64_t goal_bytes = self.size_bytes - bytes_max
+        for claim in self.claims:
+            if claim.at > self.settled or self.size_bytes <= goal_bytes:
+                break
+            if claim.position == self.position and type(claim) is Write:
+                self.tally.wrong(claim.number, "two writes have the same revision")
+            self.position = claim.position
+            self.size_bytes -= claim.size_bytes
+            self.check(claim)
+            done += 1
+        del self.claims[:done]
+
+    cdef int check(self, Claim claim) except -1:
+        cdef int64_t skipped = claim.model.skipped
+        if problem := claim.check():
+            self.tally.wrong(claim.number, problem)
+        self.checked.skipped += claim.model.skipped > skipped

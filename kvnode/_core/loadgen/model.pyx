@@ -1,0 +1,153 @@
+"""What a correct store holds in one set of keys. Caller: history, in the order of revisions.
+
+A write that failed is *unknown*: it may be executed at any later time, or never. Each one excuses
+one unexpected change of its key. The model then adopts that change, so it must not vanish again.
+
+A check gets the revision `at` that a response describes, and returns what is wrong, or None. The
+model has no past. If it has changed since `at`, the check passes and counts as skipped.
+"""
+
+from libc.stdlib cimport calloc, free
+
+import numpy as np
+
+
+cdef inline bint agrees(int64_t *known, int64_t seen) noexcept:
+    """Compares two fields, of which 0 is unknown. The first learns from the second."""
+    known[0] = known[0] or seen
+    return not seen or seen == known[0]
+
+
+cdef class Model:
+    """Tracks the first `size` keys, in 40 bytes each. It only counts the others."""
+
+    def __init__(self, size):
+        self.size = size
+        self.states = <State *> calloc(size, sizeof(State))
+        if self.states == NULL:
+            raise MemoryError
+
+    def __dealloc__(self):
+        free(self.states)
+
+    cdef void set(self, Fact fact, int64_t at) noexcept:
+        """Changes a key. One that is not tracked must be new."""
+        cdef State *state
+        cdef int added = 1
+        if fact.index >= self.size:
+            self.live_untracked += 1
+        else:
+            state = &self.states[fact.index]
+            added = <int> (fact.revision > 0) - <int> (state.revision > 0)
+            state.revision = fact.revision or -at
+            state.created, state.version, state.stamp = fact.created, fact.version, fact.stamp
+            if added and self.is_sorted:
+                self.add_to_sums(fact.index, added)
+        if added:
+            self.live += added
+            self.counts_since = max(self.counts_since, at)
+
+    cdef void write(self, int64_t index, int64_t at, int64_t stamp, bint is_new) noexcept:
+        """Executes an acknowledged put, or a delete if `stamp` is 0."""
+        cdef Fact fact = Fact(index, at if stamp else 0, at, 1, stamp)
+        cdef State *state
+        if at != self.last_write:
+            self.last_write, self.last_write_keys = at, 0
+        self.last_write_keys += 1
+        if index < self.size:
+            state = &self.states[index]
+            if state.unknown_puts or state.unknown_deletes:
+                fact.created = fact.version = 0
+            elif state.revision > 0:
+                fact.created = state.created
+                fact.version = state.version + 1 if state.version else 0
+        elif not (is_new and stamp):
+            self.add_unknown(index, not stamp, 1)
+            return
+        self.set(fact, at)
+
+    cdef void add_unknown(self, int64_t index, bint is_delete, int count) noexcept:
+        cdef int puts = 0 if is_delete else count, deletes = count - puts
+        self.unknown_puts += puts
+        self.unknown_deletes += deletes
+        if index < self.size:
+            self.states[index].unknown_puts += puts
+            self.states[index].unknown_deletes += deletes
+
+    # --- counting a part of the keys --------------------------------------------------------------
+
+    cdef int sort(self, order) except -1:
+        """Allows `count_from`. `order` has all tracked indexes, in the order of their keys."""
+        cdef int64_t index
+        ranks = np.empty(self.size, np.int64)
+        ranks[order] = np.arange(self.size, 0, -1)
+        self.ranks = ranks
+        self.sums = np.zeros(self.size + 1, np.int64)
+        self.is_sorted = True
+        for index in range(self.size):
+            if self.states[index].revision > 0:
+                self.add_to_sums(index, 1)
+
+    cdef void add_to_sums(self, int64_t index, int count) noexcept:
+        cdef int64_t rank = self.ranks[index]
+        while rank <= self.size:
+            self.sums[rank] += count
+            rank += rank & -rank
+
+    cdef int64_t count_from(self, int64_t index) noexcept:
+        """Counts the tracked keys that exist, from this key on."""
+        cdef int64_t count = 0, rank = self.ranks[index]
+        while rank:
+            count += self.sums[rank]
+            rank -= rank & -rank
+        return count
+
+    # --- checks -----------------------------------------------------------------------------------
+
+    cdef str check_key(self, Fact fact, int64_t at):
+        if fact.index >= self.size or abs(self.states[fact.index].revision) > at:
+            self.skipped += 1
+            return None
+        cdef State *state = &self.states[fact.index]
+        if not fact.revision:
+            if state.revision <= 0:
+                return None
+            if not state.unknown_deletes or state.revision == at:
+                return "a key is missing"
+        elif fact.revision == state.revision:
+            if not agrees(&state.stamp, fact.stamp):
+                return "a value is stale"
+            if not (agrees(&state.version, fact.version) and agrees(&state.created, fact.created)):
+                return "a key's version or create revision does not match its writes"
+            return None
+        elif fact.revision <= abs(state.revision):
+            return "a value is stale"
+        elif not state.unknown_puts:
+            return "a key has a revision that no put had"
+        self.add_unknown(fact.index, not fact.revision, -1)
+        self.counts_since = max(self.counts_since, at)
+        self.set(fact, at)
+
+    cdef str check_delete(self, int64_t index, int64_t at):
+        """Checks that a key was deleted at exactly this revision."""
+        if self.check_key(Fact(index, 0, 0, 0, 0), at) or (
+                index < self.size and abs(self.states[index].revision) < at
+                and not self.states[index].unknown_deletes):
+            return "an event has a delete that nobody made"
+
+    cdef str check_count(self, int64_t count, int64_t first, int64_t end, int64_t at):
+        """Checks the number of keys from the key `first` up to, but without, the key `end`.
+
+        Both are indexes. An `end` of -1 sets no bound, and a `first` of -1 means the whole set.
+        """
+        cdef int64_t least = self.live, most = self.live
+        if self.counts_since > at or max(first, end) >= self.size:
+            self.skipped += 1
+            return None
+        if first >= 0:
+            least = self.count_from(first) - (self.count_from(end) if end >= 0 else 0)
+            most = least + self.live_untracked
+        if count < least - self.unknown_deletes:
+            return "a key is missing"
+        if count > most + self.unknown_puts:
+            return "there are too many keys"
