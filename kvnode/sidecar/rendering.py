@@ -16,18 +16,19 @@ import logging
 import os
 import re
 import shlex
-import shutil
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import dataclass
 from errno import EBUSY
 from functools import partial
 from pathlib import Path
+from typing import NamedTuple
 
-from kvnode.base.atomic_file import atomic_file, fsync_dir, sync_and_close
+from kvnode.base.atomic_file import atomic_file, sync_and_close
 from kvnode.base.backoff import Backoff
 from kvnode.base.clock import random_fraction
 from kvnode.base.errors import CallerError, UnavailableError
+from kvnode.base.safe_paths import Location, locate, real_path, remove_file, touch_file
 from kvnode.client.mirror import REFRESH_SECONDS
 from kvnode.client.mirror_cache import Contents
 from kvnode.client.shell import CommandError, run_action, run_check
@@ -49,6 +50,13 @@ async def render_text(template: Template, feed: Feed, contents: Contents) -> byt
         raise CallerError(
             f"{template.path}: the result is empty; pass --allow-empty if that is right")
     return data
+
+
+class _Change(NamedTuple):
+    path: Path
+    place: Location
+    old: bytes | None
+    new: bytes
 
 
 @dataclass
@@ -81,7 +89,7 @@ class RenderedFiles:
         try:
             if self.reload and not may_be_mixed and os.path.exists(self._reload_due):
                 await run_action(_with_paths(self.reload, list(self.templates)), self.seconds)
-                self._reload_due.unlink(missing_ok=True)
+                remove_file(self._reload_due)
         except CommandError as error:
             failures.append(f"updated {self}, but the reload {error}")
         except OSError as error:
@@ -90,9 +98,14 @@ class RenderedFiles:
             raise CallerError("; ".join(failures))
 
     def keep(self, outage: UnavailableError, allow_empty: bool) -> None:
-        """Warns that the files stay as they are. Errors: UnavailableError if one is missing."""
+        """Warns that the files stay as they are.
+
+        Errors: UnavailableError if one is missing or empty; OSError.
+        """
         for path in self.templates:
-            data = _read(path)
+            data = None
+            with suppress(FileNotFoundError), locate(path) as place:
+                data = _read(place)
             if data is None or not (data.strip() or allow_empty):
                 raise UnavailableError(f"{outage}; and {path} has no earlier contents to keep")
         _log.warning("Warning: keeping %s, which may be stale: %s", self, outage)
@@ -115,84 +128,72 @@ class RenderedFiles:
 
     @property
     def _reload_due(self) -> Path:
-        path = Path(os.path.realpath(next(iter(self.templates))))
+        path = next(iter(self.templates))
+        with suppress(OSError):     # writing the file reports that
+            path = real_path(path)
         return path.with_name(f".{path.name}.reload")
 
-    def _holds(self, path: Path, data: bytes) -> bool:
-        return _read(path) == data and self.mode in (None, path.stat().st_mode & 0o7777)
-
     async def _write(self, feed: Feed) -> None:
-        contents, changed = feed.take(), {}
-        for path, template in self.templates.items():
-            data = await render_text(template, feed, contents)
-            if not self._holds(path, data):
-                changed[path] = data
-        if changed:
-            await self._replace(changed)
-        for path in changed:
-            _log.info("%s has revision %d", path, contents.revision)
+        contents, changes = feed.take(), []
+        with ExitStack() as opened:
+            for path, template in self.templates.items():
+                new = await render_text(template, feed, contents)
+                place = opened.enter_context(locate(path))
+                old = _read(place)
+                if old != new or self.mode not in (None, path.stat().st_mode & 0o7777):
+                    changes.append(_Change(path, place, old, new))
+            if changes:
+                await self._replace(changes)
+            for change in changes:
+                change.place.sync_folder()  # only now, so that the renames are close together
+                _log.info("%s has revision %d", change.path, contents.revision)
 
-    async def _replace(self, changed: dict[Path, bytes]) -> None:
+    async def _replace(self, changes: list[_Change]) -> None:
         was_due = self._reload_due.exists()
-        before = {path: _read(path) for path in changed}
         try:
             with ExitStack() as renames:
-                staged = {path: renames.enter_context(self._staged(path, data))
-                          for path, data in changed.items()}
+                staged = {change.path: renames.enter_context(self._staged(change, change.new))
+                          for change in changes}
                 if self.check:
                     paths = [staged.get(path, path) for path in self.templates]
                     await run_check(_with_paths(self.check, paths), self.seconds)
                 if self.reload:
-                    self._reload_due.touch()
+                    touch_file(self._reload_due)
         except OSError:
-            for path, data in before.items():
-                if data != changed[path] and _read(path) == changed[path]:
-                    self._restore(path, data)
+            for change in changes:
+                if change.old != change.new == _read(change.place):
+                    self._undo(change)
             if not was_due:
-                self._reload_due.unlink(missing_ok=True)
+                remove_file(self._reload_due)
             raise
-        for folder in {path.parent for path in staged.values()}:
-            fsync_dir(folder)   # only now, so that the renames follow each other closely
 
-    def _restore(self, path: Path, data: bytes | None) -> None:
-        if data is None:
-            os.unlink(os.path.realpath(path))
+    def _undo(self, change: _Change) -> None:
+        if change.old is None:
+            remove_file(change.place.path)
         else:
-            with self._staged(path, data):
+            with self._staged(change, change.old):
                 pass
+        change.place.sync_folder()
 
     @contextmanager
-    def _staged(self, path: Path, data: bytes) -> Iterator[Path]:
-        """Yields a hidden file with `data`, which replaces `path` at the end of the block."""
+    def _staged(self, change: _Change, data: bytes) -> Iterator[Path]:
+        """Yields a hidden file with `data`, which replaces the real one at the end of the block."""
         # A check may need the extension. But a program that reads a folder may look for it too.
-        suffix = path.suffix if self.check else ""
-        real = os.path.realpath(path)
-        with atomic_file(real, shared=True, sync_folder=False, suffix=suffix) as file:
+        suffix = change.path.suffix if self.check else ""
+        with atomic_file(change.place, shared=True, sync_folder=False, keep_access=True,
+                         mode=self.mode, suffix=suffix) as file:
             file.write(data)
             sync_and_close(file)    # the check may execute it
-            with suppress(FileNotFoundError):
-                _copy_access(real, file.name)
-            if self.mode is not None:
-                os.chmod(file.name, self.mode)
             yield Path(file.name)
 
 
-def _read(path: Path) -> bytes | None:
-    """Returns None if there is no regular file. Errors: OSError."""
-    return path.read_bytes() if path.is_file() else None
-
-
-def _copy_access(path: str, staged: str) -> None:
-    """Gives the staged file the owner, the mode and the ACL of the file at `path`."""
-    old, new = os.stat(path), os.stat(staged)
-    if (old.st_uid, old.st_gid) != (new.st_uid, new.st_gid):
-        try:
-            os.chown(staged, old.st_uid, old.st_gid)
-        except PermissionError:
-            raise CallerError(f"only root can keep the owner of {path}, {old.st_uid}:{old.st_gid}; "
-                              "give the file to the user who renders it") from None
-    shutil.copystat(path, staged)
-    os.utime(staged)
+def _read(place: Location) -> bytes | None:
+    """Returns None if there is no regular file. It follows no link, because `_undo` would copy
+    another user's secret. Errors: OSError."""
+    if place.status() is None or place.is_special():
+        return None
+    with open(place.open(os.O_RDONLY | os.O_NONBLOCK), "rb") as file:
+        return file.read()
 
 
 def _with_paths(command: str, paths: list[Path]) -> str:

@@ -161,10 +161,10 @@ def test_several_files_change_together(store: StoreUnderTest) -> None:
 def test_a_failed_rename_leaves_no_mix(
     store: StoreUnderTest, monkeypatch: pytest.MonkeyPatch, mounted: str, old: str
 ) -> None:
-    def replace(source: Path, target: Path) -> None:
-        if target.name == mounted:
+    def replace(source: str, target: str, **folders: int) -> None:
+        if target == mounted:
             raise OSError(errno.EBUSY, "busy")
-        os.rename(source, target)
+        os.rename(source, target, **folders)
 
     Path("b.j2").write_text("new")
     Path(".out.reload").touch()
@@ -175,6 +175,15 @@ def test_a_failed_rename_leaves_no_mix(
     monkeypatch.setattr(os, "replace", replace)
     assert "mount its folder" in store.run(f"{TWO} --reload 'touch reloaded'", 1)
     assert text_of("out") == text_of("b.yml") == old and set(os.listdir()) == names
+
+
+@pytest.mark.skipif(os.geteuid() != 0, reason="only root can give a link to another user")
+def test_another_users_link_stops_all_files(store: StoreUnderTest) -> None:
+    Path("b.j2").write_text("new")
+    Path("b.yml").symlink_to("victim")
+    os.lchown("b.yml", 12, 34)
+    assert "belongs to another user" in store.run(f"{TWO} --reload true", 1)
+    assert sorted(os.listdir()) == ["b.j2", "b.yml", "in.j2"]
 
 
 def test_an_outage_keeps_a_file_that_has_contents(store: StoreUnderTest) -> None:
