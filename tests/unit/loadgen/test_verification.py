@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import itertools
 from collections.abc import Callable, Iterator
+from contextlib import suppress
 from pathlib import Path
 from typing import Any, NamedTuple
 
@@ -11,7 +12,7 @@ import pytest
 
 from kvnode import Client
 from kvnode._core.loadgen.requests import KINDS, LEASE_SECONDS
-from kvnode.base.errors import CallerError
+from kvnode.base.errors import CallerError, RequestError
 from kvnode.loadgen.sandbox import Sandbox
 from kvnode.loadgen.target import Target
 from kvnode.loadgen.workload import Workload, build_workload, read_workload
@@ -297,7 +298,8 @@ def test_an_event_may_lack_a_previous_value_that_was_compacted(node: Node, clien
     """Servers read that value when they send the event, and any client may compact before."""
     def compact(response: Any) -> None:
         if response.events:
-            client.compact(response.events[-1].kv.mod_revision)
+            with suppress(RequestError):        # the last events come again
+                client.compact(response.events[-1].kv.mod_revision)
             drop_previous(response)
 
     with lying_proxy(node.address, "Watch", compact) as proxy:

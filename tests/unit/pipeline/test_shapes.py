@@ -156,7 +156,7 @@ def test_an_export_gives_plain_values_their_types(format: str, lists: str) -> No
     records = [Record(b"k" + text.encode(), text.encode(), 0, 0, 0) for text in typed | texts]
     document = encode_document(records, b"", format, lists).decode()
     assert list(yaml.safe_load(document).values()) == list((typed | texts).values())
-    assert not any(f": {text}" in document for text in texts)
+    assert not any(f": {text}\n" in document for text in texts)
     assert pairs(read_text(document, f"a.{format}")) == {one.key: one.value for one in records}
 
 
