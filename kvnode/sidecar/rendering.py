@@ -87,7 +87,7 @@ class RenderedFiles:
             failures.append(f"cannot update {self} to revision {revision}: {_cause(error)}")
         may_be_mixed = bool(failures) and len(self.templates) > 1
         try:
-            if self.reload and not may_be_mixed and os.path.exists(self._reload_due):
+            if self.reload and not may_be_mixed and os.path.lexists(self._reload_due):
                 await run_action(_with_paths(self.reload, list(self.templates)), self.seconds)
                 remove_file(self._reload_due)
         except CommandError as error:
