@@ -25,7 +25,7 @@ _NAME_CHARACTERS = 50   # of up to 4 bytes each, so that a unique name fits into
 @contextmanager
 def atomic_file(
     path: str | Path | Location, *, shared: bool = False, sync_folder: bool = True,
-    keep_access: bool = False, mode: int | None = None,
+    keep_access: bool = False, mode: int | None = None, suffix: str = "",
 ) -> Iterator[BinaryIO]:
     """Opens a temporary file with mode 0600, which replaces `path` at the end of the block.
 
@@ -37,6 +37,7 @@ def atomic_file(
         in base/safe_paths, and a device is refused.
     keep_access: the new file gets the owner, the mode and the ACL of the old one, if there is one.
     mode: overrides the new file's mode.
+    suffix: ends the temporary name in a shared folder, such as ".yml".
     sync_folder: if False, the caller must call `fsync_dir` to make the new name durable.
 
     Errors: OSError. Durability: after the block.
@@ -47,7 +48,8 @@ def atomic_file(
         if shared:
             if target.is_special():
                 raise OSError(errno.EINVAL, "it is not a regular file", str(target.path))
-            name = f".{target.name[:_NAME_CHARACTERS]}.{os.urandom(8).hex()}{PART}"
+            start = target.name[: max(_NAME_CHARACTERS - len(suffix), 0)]
+            name = f".{start}.{os.urandom(8).hex()}{PART}{suffix}"
         else:
             name = target.name + PART
             target.beside(name).path.unlink(missing_ok=True)    # it may have another mode or owner

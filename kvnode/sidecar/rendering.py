@@ -1,75 +1,114 @@
-"""Keeps a file current: renders a revision, checks the result, replaces the file, and reloads.
+"""Keeps files current: renders a revision, checks the results, replaces the files, and reloads.
 
 Caller: cli/sidecar.
 
 Invariants:
-  1. The file is replaced only by a whole revision that has rendered and passed the check.
-  2. A reload is due from before the file is replaced until the command succeeds. An empty file
-     beside it records that, so it also holds across a restart.
+  1. No file is replaced until all have rendered from one whole revision, and passed the check.
+  2. A reload is due from before a file is replaced until the command succeeds. An empty file
+     beside the first file records that, so it also holds across a restart.
+  3. No reload meets files of two revisions. A crash between two renames can leave such files, so
+     several files are reloaded only after an update that has succeeded.
 """
 
 from __future__ import annotations
 
 import logging
 import os
+import re
 import shlex
-from contextlib import suppress
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import dataclass
 from errno import EBUSY
 from functools import partial
 from pathlib import Path
+from typing import NamedTuple
 
 from kvnode.base.atomic_file import atomic_file, sync_and_close
 from kvnode.base.backoff import Backoff
 from kvnode.base.clock import random_fraction
-from kvnode.base.errors import CallerError
-from kvnode.base.safe_paths import real_path, remove_file, touch_file
+from kvnode.base.errors import CallerError, UnavailableError
+from kvnode.base.safe_paths import Location, locate, real_path, remove_file, touch_file
 from kvnode.client.mirror import REFRESH_SECONDS
+from kvnode.client.mirror_cache import Contents
 from kvnode.client.shell import CommandError, run_action, run_check
 from kvnode.client.threads import in_thread
 from kvnode.sidecar.feed import Feed
 from kvnode.sidecar.template import Template
 
-PLACEHOLDER = "{file}"
+PLACEHOLDER = re.compile(r"\{file([0-9]*)\}")
 BACKOFF = Backoff(1.0, 30.0)
 """The first and the longest pause before a failure is retried without a change of the keys."""
 
 _log = logging.getLogger("kvnode")
 
 
-@dataclass
-class RenderedFile:
-    """A file and how it is made.
+async def render_text(template: Template, feed: Feed, contents: Contents) -> bytes:
+    """Renders what `feed.take` has returned. Errors: CallerError."""
+    data = await in_thread(partial(template.render, feed.prefix, contents.kvs))
+    if not data.strip() and not feed.allow_empty:
+        raise CallerError(
+            f"{template.path}: the result is empty; pass --allow-empty if that is right")
+    return data
 
-    check, reload: shell commands, or "". PLACEHOLDER stands for the file with the new contents.
+
+class _Change(NamedTuple):
+    path: Path
+    place: Location
+    old: bytes | None
+    new: bytes
+
+
+@dataclass
+class RenderedFiles:
+    """Files that belong together, and how they are made.
+
+    check, reload: shell commands, or "". In them, {file1}, {file2} and so on stand for the files
+        with the new contents. {file} is the first.
     seconds: how long each of them may take.
-    mode: None keeps the file's mode, or gives a new file 0600.
+    mode: None keeps a file's mode, or gives a new file 0600.
     """
 
-    template: Template
-    path: Path
+    templates: dict[Path, Template]
     check: str
     reload: str
     seconds: float
     mode: int | None
 
+    def __str__(self) -> str:
+        return ", ".join(map(str, self.templates))
+
     async def update(self, feed: Feed) -> None:
-        """Brings the file and its program up to date. Errors: CallerError."""
+        """Brings the files and their program up to date. Errors: CallerError."""
         revision, failures = feed.revision, []
         try:
             await self._write(feed)
         except (CallerError, OSError) as error:
-            failures.append(f"{self.path} was not updated to revision {revision}: {_cause(error)}")
+            failures.append(f"cannot update {self} to revision {revision}: {_cause(error)}")
+        may_be_mixed = bool(failures) and len(self.templates) > 1
         try:
-            if self.reload and os.path.lexists(self._reload_due):
-                await run_action(_with_path(self.reload, str(self.path)), self.seconds)
+            if self.reload and not may_be_mixed and os.path.lexists(self._reload_due):
+                await run_action(_with_paths(self.reload, list(self.templates)), self.seconds)
                 remove_file(self._reload_due)
         except CommandError as error:
-            failures.append(f"{self.path} was replaced, but the reload {error}")
+            failures.append(f"updated {self}, but the reload {error}")
         except OSError as error:
             failures.append(f"cannot remove {self._reload_due}: {error.strerror}")
         if failures:
             raise CallerError("; ".join(failures))
+
+    def keep(self, outage: UnavailableError, allow_empty: bool) -> None:
+        """Warns that the files stay as they are.
+
+        Errors: UnavailableError if one is missing or empty; OSError.
+        """
+        for path in self.templates:
+            data = None
+            with suppress(FileNotFoundError), locate(path) as place:
+                data = _read(place)
+            if data is None or not (data.strip() or allow_empty):
+                raise UnavailableError(f"{outage}; and {path} has no earlier contents to keep")
+        _log.warning("Warning: keeping %s, which may be stale: %s", self, outage)
 
     async def follow(self, feed: Feed, settle: float) -> None:
         """Calls `update` after each change, and again after a failure, until it is cancelled."""
@@ -83,56 +122,89 @@ class RenderedFile:
                 failures += 1
             else:
                 if failures:
-                    _log.info("%s is in order again", self.path)
+                    _log.info("%s: in order again", self)
                 pause, failures = REFRESH_SECONDS, 0
             await feed.wait_change(pause, settle)
 
     @property
     def _reload_due(self) -> Path:
-        path = self.path
+        path = next(iter(self.templates))
         with suppress(OSError):     # writing the file reports that
             path = real_path(path)
         return path.with_name(f".{path.name}.reload")
 
-    def _holds(self, data: bytes) -> bool:
-        with suppress(OSError):
-            return (self.path.is_file() and self.path.read_bytes() == data
-                    and self.mode in (None, self.path.stat().st_mode & 0o7777))
-        return False
-
     async def _write(self, feed: Feed) -> None:
-        contents = feed.take()
-        data = await in_thread(partial(self.template.render, feed.prefix, contents.kvs))
-        if not data.strip() and not feed.allow_empty:
-            raise CallerError("the result is empty; pass --allow-empty if that is right")
-        if not self._holds(data):
-            await self._replace(data)
-            _log.info("%s has revision %d", self.path, contents.revision)
-        await feed.accept(contents)
+        contents, changes = feed.take(), []
+        with ExitStack() as opened:
+            for path, template in self.templates.items():
+                new = await render_text(template, feed, contents)
+                place = opened.enter_context(locate(path))
+                old = _read(place)
+                if old != new or self.mode not in (None, path.stat().st_mode & 0o7777):
+                    changes.append(_Change(path, place, old, new))
+            if changes:
+                await self._replace(changes)
+            for change in changes:
+                change.place.sync_folder()  # only now, so that the renames are close together
+                _log.info("%s has revision %d", change.path, contents.revision)
 
-    async def _replace(self, data: bytes) -> None:
+    async def _replace(self, changes: list[_Change]) -> None:
         was_due = self._reload_due.exists()
         try:
-            with atomic_file(self.path, shared=True, keep_access=True, mode=self.mode) as file:
-                file.write(data)
-                sync_and_close(file)    # the check may execute it
+            with ExitStack() as renames:
+                staged = {change.path: renames.enter_context(self._staged(change, change.new))
+                          for change in changes}
                 if self.check:
-                    await run_check(_with_path(self.check, file.name), self.seconds)
+                    paths = [staged.get(path, path) for path in self.templates]
+                    await run_check(_with_paths(self.check, paths), self.seconds)
                 if self.reload:
                     touch_file(self._reload_due)
         except OSError:
-            if not was_due and not self._holds(data):
+            for change in changes:
+                if change.old != change.new == _read(change.place):
+                    self._undo(change)
+            if not was_due:
                 remove_file(self._reload_due)
             raise
 
+    def _undo(self, change: _Change) -> None:
+        if change.old is None:
+            remove_file(change.place.path)
+        else:
+            with self._staged(change, change.old):
+                pass
+        change.place.sync_folder()
 
-def _with_path(command: str, path: str) -> str:
-    return command.replace(PLACEHOLDER, shlex.quote(path))
+    @contextmanager
+    def _staged(self, change: _Change, data: bytes) -> Iterator[Path]:
+        """Yields a hidden file with `data`, which replaces the real one at the end of the block."""
+        # A check may need the extension. But a program that reads a folder may look for it too.
+        suffix = change.path.suffix if self.check else ""
+        with atomic_file(change.place, shared=True, sync_folder=False, keep_access=True,
+                         mode=self.mode, suffix=suffix) as file:
+            file.write(data)
+            sync_and_close(file)    # the check may execute it
+            yield Path(file.name)
+
+
+def _read(place: Location) -> bytes | None:
+    """Returns None if there is no regular file. It follows no link, because `_undo` would copy
+    another user's secret. Errors: OSError."""
+    if place.status() is None or place.is_special():
+        return None
+    with open(place.open(os.O_RDONLY | os.O_NONBLOCK), "rb") as file:
+        return file.read()
+
+
+def _with_paths(command: str, paths: list[Path]) -> str:
+    return PLACEHOLDER.sub(lambda found: shlex.quote(str(paths[int(found[1] or 1) - 1])), command)
 
 
 def _cause(error: Exception) -> str:
     if isinstance(error, CommandError):
         return f"the check {error}"
-    if isinstance(error, OSError) and error.errno == EBUSY:
+    if not isinstance(error, OSError):
+        return str(error)
+    if error.errno == EBUSY:
         return "a mounted file can't be replaced; mount its folder instead"
-    return f"cannot write it: {error.strerror}" if isinstance(error, OSError) else str(error)
+    return f"cannot write {error.filename or 'a file'}: {error.strerror}"
