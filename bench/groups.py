@@ -9,7 +9,9 @@ from typing import NamedTuple
 from bench import (
     clusters,
     console,
+    etcd_benchmark,
     generator,
+    light_load,
     ordinary,
     pipelines,
     python_clients,
@@ -37,13 +39,16 @@ USUAL = {
 }
 LARGE = {
     "idle": Group("An idle cluster", [ordinary.idle_cpu]),
+    "few_clients": Group("Few clients of etcd's `benchmark`, on an empty store without a watch",
+                         [light_load.few_clients]),
+    "one_client": Group("One client and 10,000 keys, without a watch", [light_load.one_client]),
     "light": Group("200 requests a second, half of them puts", [ordinary.light_load]),
     "requests": Group("Other requests", [
         requests.lists, requests.mix, requests.swaps, requests.watch_events, requests.leases,
         requests.native_puts,
     ], continues=True),
     "etcd_benchmark": Group("etcd's own `benchmark`, on an empty store without a watch",
-                            [requests.etcd_benchmark]),
+                            [etcd_benchmark.whole_curve]),
     "distant": Group("A round trip of 2 ms between the members", [ordinary.distant_members]),
     "tls": Group("TLS between the members", [clusters.tls]),
     "kubernetes": Group("The load of Kubernetes", [clusters.kubernetes]),

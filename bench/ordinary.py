@@ -5,7 +5,6 @@ from __future__ import annotations
 import time
 from collections.abc import Iterator
 from dataclasses import replace
-from pathlib import Path
 
 from bench.requests import curve
 from bench.rows import Options, Row
@@ -16,21 +15,14 @@ SETTLE_SECONDS = 3.0        # after a pause, timers are overdue
 ROUND_TRIP_SECONDS = 0.002
 
 
-def _cpu_ms(side: Side) -> float:
-    """Returns the CPU time of all threads. The 10 ms steps of /proc/PID/stat are too coarse."""
-    files = (file for node in side.cluster.nodes for pid in node.pids()
-             for file in Path(f"/proc/{pid}/task").glob("*/schedstat"))
-    return sum(int(file.read_text().split()[0]) for file in files) / 1e6
-
-
 def idle_cpu(options: Options) -> Iterator[Row]:
     """The stores have a thousand keys, and a client stays connected."""
 
     def measure(side: Side) -> float:
         time.sleep(SETTLE_SECONDS)
-        before = _cpu_ms(side)
+        before = side.cpu_ms()
         time.sleep(options.seconds)
-        return (_cpu_ms(side) - before) / options.seconds
+        return (side.cpu_ms() - before) / options.seconds
 
     with both_running(options, 3) as sides:
         pair = Pair(replace(options, keys=IDLE_KEYS), sides)

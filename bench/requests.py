@@ -4,23 +4,18 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 
-from bench.generator import execute
 from bench.rows import Options, Row, results_path
 from bench.servers import (
     PUTS,
     Pair,
-    Side,
-    both_running,
     filled,
     latency_row,
     ordinary_cluster,
     rate_row,
     row,
-    run_rounds,
 )
 from kvnode.loadgen.report import render
 from kvnode.loadgen.results import Case, Run
-from tests.support.etcd import find
 
 SOME_PUTS = {"put": {"kind": "put", "rate": 100, "clients": 1000}}
 KINDS = {"put": ("Puts", PUTS), "read": ("Reads", {"read": {"kind": "range"}} | SOME_PUTS)}
@@ -50,26 +45,6 @@ def ends_of_curves(options: Options, members: int) -> Iterator[Row]:
     for kind, clients in (("put", 1), ("put", 1000), ("read", 1000)):
         yield rate_row(f"{point_name(kind, clients)}, cluster of {members}",
                        pair.run(KINDS[kind][1], clients=clients), kind)
-
-
-def etcd_benchmark(options: Options) -> Iterator[Row]:
-    """That tool takes a number of requests, so a short run first finds what fills a measurement."""
-    def rate(side: Side, clients: int, total: int) -> float:
-        output, _ = execute(
-            find("benchmark"), "put", f"--endpoints={','.join(side.target.urls)}",
-            f"--conns={min(clients, 9)}", f"--clients={clients}", "--key-size=56", "--val-size=256",
-            f"--key-space-size={options.keys // 10}", f"--total={total}")
-        if "Error distribution" in output:
-            raise RuntimeError(f"{side.name}: {output[output.index('Error distribution'):]}")
-        return float(output.split("Requests/sec:")[1].split()[0])
-
-    with both_running(options, 3) as sides:
-        for clients in IN_FLIGHT:
-            def measure(side: Side, clients: int = clients) -> float:
-                guess = rate(side, clients, 200 + 5 * clients)
-                return rate(side, clients, round(guess * options.seconds))
-
-            yield Row(point_name("put", clients), "/s", *run_rounds(options.rounds, sides, measure))
 
 
 def native_puts(options: Options) -> Iterator[Row]:

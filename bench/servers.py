@@ -124,6 +124,12 @@ class Side:
         starter.started.result()
         return metered
 
+    def cpu_ms(self) -> float:
+        """Returns the CPU time of the threads that run now, without /proc/PID/stat's rounding."""
+        files = (file for node in self.cluster.nodes for pid in node.pids()
+                 for file in Path(f"/proc/{pid}/task").glob("*/schedstat"))
+        return sum(int(file.read_text().split()[0]) for file in files) / 1e6
+
     def _cpu_seconds(self) -> float:
         return sum(node.cpu_seconds() for node in self.cluster.nodes if node.running())
 
