@@ -26,8 +26,9 @@ nativeSecret: ""
 
 # More flags of `kvnode serve`.
 flags:
-  # Older history is discarded, or else it would fill the quota. "0" leaves that to the clients.
-  auto-compaction-retention: 1h
+  # The oldest history is discarded above this size. "0" leaves compaction to the clients.
+  auto-compaction-mode: size
+  auto-compaction-retention: 256MiB
 
 backup:
   archive: ""             # s3://bucket/folder, or a folder under /backups; empty: no backups

@@ -169,10 +169,11 @@ class Config:
         "cluster only once, and joins it afterwards. A member of another cluster does not serve. "
         "Needs --auto-join.")
     auto_compaction_mode: str = _option(
-        "periodic", "periodic or revision.", one_of("periodic", "revision"))
+        "periodic", "periodic, revision, or kvnode's own mode: size.",
+        one_of("periodic", "revision", "size"))
     auto_compaction_retention: str = _option(
-        "0", "History kept by automatic compaction: a duration (a bare number means hours) or a "
-        "count of revisions (0 = off).")
+        "0", "History kept by automatic compaction: a duration (a bare number means hours), a "
+        "count of revisions, or a size such as 256MiB (0 = off).")
 
     cert_file: str = _option("", "Certificate chain for client URLs, in PEM.", heading="Security")
     key_file: str = _option("", "Private key for --cert-file, in PEM.")
@@ -361,10 +362,16 @@ class Config:
         )
 
     def compaction(self) -> tuple[str, float]:
-        """Returns ("periodic", seconds to keep) or ("revision", revisions to keep). An amount of 0
+        """Returns the mode, and the seconds, revisions or bytes that it keeps. An amount of 0
         turns automatic compaction off."""
         mode, text = self.auto_compaction_mode, self.auto_compaction_retention
         try:
+            if mode == "size":
+                # A duration that is left from another mode, such as 1 or 5m, must not be a size.
+                if text != "0" and not text.endswith("B"):
+                    raise ValueError("must be a size such as 256MiB in mode size. For a duration, "
+                                     "set --auto-compaction-mode=periodic")
+                return mode, option_parsers.parse_size(text)
             if text.isdigit():
                 return mode, float(text) * (3600 if mode == "periodic" else 1)
             if mode == "revision":

@@ -1,4 +1,4 @@
-"""Automatic compaction: decides when to compact and up to which revision, in etcd's two modes.
+"""Automatic compaction: decides when to compact and up to which revision.
 
 This module does no I/O. server/gateway/compaction passes in the time (seconds of a monotonic clock)
 and the current revision, and proposes the compaction.
@@ -8,6 +8,9 @@ oldest sample, which is between P and 1.1 P old. The first compaction is after P
 follow every min(P, 1 h). For example, with 24 h it compacts hourly to the revision of 24 h earlier.
 
 Revision mode keeps N revisions. Every 5 min it compacts to the current revision minus N.
+
+Size mode is kvnode's own. Its schedule is periodic, with P = 10 min and a sample every 6 s. But the
+schedule only says what *may* be compacted, and state/history_size says what has to be.
 
 A member that is not the leader keeps sampling but never compacts. A refused compaction is retried
 at the next sample (periodic mode) or after 5 min (revision mode).
@@ -25,15 +28,17 @@ from collections import deque
 HOUR = 3600.0
 SAMPLES = 10
 REVISION_SECONDS = 300.0
+SIZE_KEPT_SECONDS = 600.0
+SIZE_EVERY_SECONDS = 60.0
 NEVER = float("inf")
 
 
 class Periodic:
     """Keeps the history of a period. Call `wake` at the time `due`."""
 
-    def __init__(self, period: float, now: float, revision: int) -> None:
+    def __init__(self, period: float, now: float, revision: int, every: float = HOUR) -> None:
         assert period > 0
-        self.every = min(period, HOUR)
+        self.every = min(period, every)
         self.pause = self.every / SAMPLES
         # Rounded, because 0.3 / 0.03 is less than 10 in floating point.
         self.samples = deque([revision], maxlen=int(round(period / self.pause, 6)) + 1)
@@ -55,7 +60,7 @@ class Periodic:
         return oldest
 
     def done(self, now: float, revision: int, good: bool) -> None:
-        """Reports whether the compaction succeeded (or had already happened) or was refused."""
+        """Reports whether the store is now compacted to the revision that `wake` returned."""
         if good:
             self.last_good = now
             self.last_revision = self.samples[0]
@@ -100,4 +105,6 @@ def compactor(mode: str, kept: float, now: float, revision: int) -> Compactor | 
     """Returns the compactor for Config.compaction(), or None if automatic compaction is off."""
     if not kept:
         return None
+    if mode == "size":
+        return Periodic(SIZE_KEPT_SECONDS, now, revision, SIZE_EVERY_SECONDS)
     return Periodic(kept, now, revision) if mode == "periodic" else ByRevision(int(kept), now)

@@ -149,7 +149,7 @@ def restore(pods: Pods, pod: str, backup: str) -> None:
 def test_rolling_restart_and_one_lost_volume(pods: Pods, client: Client) -> None:
     founders = voters(client)
     with writing(client):
-        pods.namespace.release(VALUES | {"flags": {"auto-compaction-retention": "2h"}})
+        pods.namespace.release(VALUES | {"flags": {"auto-compaction-retention": "1GiB"}})
         pods.roll()
         assert voters(client) == founders
         pods.namespace.helm("rollback", "kvnode")

@@ -28,7 +28,8 @@ EVERYTHING = {
     "storage": {"size": "20Gi", "className": "fast"},
     "tls": {"serverSecret": "server", "clientSecret": "client", "peerSecret": "peer"},
     "nativeSecret": "native",
-    "flags": {"quota-backend-bytes": 4 << 30, "auto-compaction-retention": "1h", "pre-vote": False},
+    "flags": {"quota-backend-bytes": 4 << 30, "auto-compaction-retention": "1GiB",
+              "pre-vote": False},
     "backup": {"archive": "/backups/kvnode", "claim": "backups", "envSecret": "login"},
     "antiAffinity": "preferred",
     "nodeSelector": {"disk": "ssd"},
@@ -131,7 +132,7 @@ def test_kvnode_accepts_the_flags(name: str) -> None:
 
 
 @pytest.mark.parametrize("flags, retention", [
-    ({}, "1h"), ({"pre-vote": False}, "1h"), ({"auto-compaction-retention": "0"}, "0"),
+    ({}, "256MiB"), ({"pre-vote": False}, "256MiB"), ({"auto-compaction-retention": "0"}, "0"),
 ])
 def test_history_is_compacted_unless_that_is_turned_off(flags: object, retention: str) -> None:
     (container,) = pods_of(render({"flags": flags}))[-1]["spec"]["containers"]

@@ -8,13 +8,68 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import sys
+import time
 
+from kvnode._core.mvcc.history_scan import HistoryScan, is_freeing
+from kvnode._core.mvcc.ranges import RangeReader
 from kvnode.base.codes import Code, Kind
+from kvnode.base.limits import QUOTA_CLEAR_PART
 from kvnode.proto import rpc_pb2 as rpcpb
 from kvnode.server.gateway.member import LocalMember
 from kvnode.state.compactor import compactor
+from kvnode.state.history_size import PORTION_BYTES, HistorySize
+from kvnode.state.quota import ALARM_NOSPACE
 
 log = logging.getLogger("gateway")
+
+MEASURE_SECONDS = 0.002
+
+
+class HistoryMeter:
+    """Measures the history for the mode `size`. It reads each record once, between requests."""
+
+    def __init__(self, size_max: int, member: LocalMember) -> None:
+        self.member = member
+        self.scan = HistoryScan()
+        self.history = HistorySize(size_max)
+
+    async def wanted_revision(self, highest: int) -> int:
+        """Return the revision to compact to, which is at most `highest`, or 0."""
+        used, quota = self._used_and_quota()
+        if used <= self.history.limit(0, quota):
+            return 0        # it would fit even if it were all history
+        view, last = self.member.view, self.member.header().revision
+        is_measured = False
+        while not is_measured:
+            await asyncio.sleep(0)
+            if view.reader is None:
+                return 0
+            reader = view.snapshot(newest=True)
+            self.member.turns.soon()        # the end of a turn releases the snapshot
+            is_measured = self._measure(reader, last)
+        if is_freeing(reader):
+            return 0        # what is not freed yet would count as live data
+        self.history.forget(reader.compact_revision)
+        wanted = min(self.history.wanted_revision(*self._used_and_quota()), highest)
+        return wanted if wanted > reader.compact_revision else 0
+
+    def _measure(self, reader: RangeReader, last_revision: int) -> bool:
+        """Scan for MEASURE_SECONDS. Return whether all up to `last_revision` is measured."""
+        deadline = time.monotonic() + MEASURE_SECONDS
+        while (size := self.scan.step(reader, PORTION_BYTES)) is not None:
+            self.history.add(self.scan.revision, size)
+            if time.monotonic() > deadline:
+                return self.scan.revision > last_revision
+        return True
+
+    def _used_and_quota(self) -> tuple[int, int]:
+        """During NOSPACE, the quota counts only up to the level that clears the alarm."""
+        facts = self.member.facts()
+        quota = facts.quota_bytes if facts.quota_bytes > 0 else sys.maxsize
+        if any(kind == ALARM_NOSPACE for kind, _ in facts.alarms):
+            quota = int(quota * QUOTA_CLEAR_PART)
+        return facts.db_used_bytes, quota
 
 
 async def compact_periodically(mode: str, kept: float, member: LocalMember) -> None:
@@ -30,12 +85,17 @@ async def compact_periodically(mode: str, kept: float, member: LocalMember) -> N
     current = await wait_revision()
     schedule = compactor(mode, kept, now(), current)
     assert schedule is not None
+    meter = HistoryMeter(int(kept), member) if mode == "size" else None
     while True:
         await asyncio.sleep(schedule.due - now())
         current = await wait_revision()
         started = now()
-        revision = schedule.wake(started, current, member.cluster.leader() == member.member_id)
-        if revision is None:
+        allowed = schedule.wake(started, current, member.cluster.leader() == member.member_id)
+        if allowed is None:
+            continue
+        revision = await meter.wanted_revision(allowed) if meter else allowed
+        if not revision:
+            schedule.done(now(), member.header().revision, good=False)
             continue
         fields = {"revision": revision, "kept": kept}
         log.info(f"starting auto {mode} compaction", extra={"fields": fields})
@@ -43,7 +103,7 @@ async def compact_periodically(mode: str, kept: float, member: LocalMember) -> N
         member.requests.propose(Kind.COMPACT, body, lambda code, _: codes.put_nowait(code))
         code = Code(await codes.get())
         succeeded = code in (Code.OK, Code.COMPACTED)
-        schedule.done(now(), member.header().revision, succeeded)
+        schedule.done(now(), member.header().revision, good=succeeded and revision == allowed)
         if succeeded:
             took = {"took": f"{now() - started:.6f}s"}
             log.info(f"completed auto {mode} compaction", extra={"fields": fields | took})

@@ -152,6 +152,8 @@ def test_derived_defaults() -> None:
         (["--initial-cluster=other=http://h:1"], 'no member named "default"'),
         (["--initial-cluster=default"], "not NAME=PEER-URL"),
         (["--initial-cluster=default=http://a:1,b=http://a:1"], "a URL of its own"),
+        (["--auto-compaction-mode=size", "--auto-compaction-retention=5m"], "mode=periodic"),
+        (["--auto-compaction-mode=size", "--auto-compaction-retention=1"], "mode=periodic"),
         (["--auto-compaction-retention=x"], "such as 300ms"),
         (["--auto-compaction-mode=revision", "--auto-compaction-retention=5m"], "count"),
         (["--listen-zmq-urls=tcp://0.0.0.0:1"], "set --zmq-key-file .* or --zmq-insecure"),
@@ -360,7 +362,7 @@ def test_older_option_names_take_effect() -> None:
     [
         ("periodic", "0", 0), ("periodic", "1", 3600), ("periodic", "10h", 36000),
         ("periodic", "30m", 1800), ("periodic", "1h30m", 5400), ("revision", "1000", 1000),
-        ("revision", "0", 0),
+        ("revision", "0", 0), ("size", "256MiB", 256 << 20), ("size", "0", 0),
     ],
 )  # fmt: skip
 def test_compaction(mode: str, text: str, meaning: float) -> None:

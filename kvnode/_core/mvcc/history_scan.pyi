@@ -1,0 +1,9 @@
+from typing import Final
+
+from kvnode._core.mvcc.ranges import RangeReader
+
+class HistoryScan:
+    revision: Final[int]
+    def step(self, reader: RangeReader, bytes_max: int) -> int | None: ...
+
+def is_freeing(reader: RangeReader) -> bool: ...

@@ -1,0 +1,95 @@
+"""Measures history: the stored bytes that a compaction would free.
+
+Caller: server/gateway/compaction. A put makes its key's previous version history, and a delete also
+its own tombstone. Those bytes count for the revision of the put or the delete, because a compaction
+at that revision frees them:
+
+    revision 2   put a = 500 bytes     0
+    revision 3   put a = 10 bytes      the record of revision 2
+    revision 4   delete a              the record of revision 3, and the tombstone
+
+The unused parts of pages don't count. Neither does a damaged record, which the scrubber reports.
+"""
+
+from libc.stdint cimport uint8_t, uint32_t, uint64_t
+
+from kvnode._core.codec.stamp_messages cimport StampMessage
+from kvnode._core.mvcc.ranges cimport RangeReader
+from kvnode._core.mvcc.records cimport (
+    REC_HEAD_BYTES, REC_KEY_BYTES, REC_OK, REC_TOMBSTONE, Record, decode_record, decode_record_key,
+    must, read_head, record_key,
+)
+from kvnode._core.mvcc.stamps cimport read_stamp
+from kvnode._core.storage.store cimport TREE_REVS, Scan, kv_store, scan_close, scan_next, scan_open
+
+cdef enum:
+    LMDB_ENTRY_BYTES = 10
+    SLICE_CHUNKS_MAX = 200      # each may need a page from the disk
+
+
+cdef uint64_t record_bytes(const kv_store *ops, void *txn, const Record *rec) noexcept:
+    """Returns a record's space. The first record of a revision also stands for its message."""
+    cdef uint64_t size = LMDB_ENTRY_BYTES + REC_KEY_BYTES + REC_HEAD_BYTES + rec.kv_bytes
+    cdef StampMessage stamp
+    if rec.flags & REC_TOMBSTONE:
+        size += LMDB_ENTRY_BYTES + rec.kv_bytes     # about the size of its key in the index
+    if rec.sub == 0 and rec.stamp.has_message:
+        if read_stamp(ops, txn, rec.main, &rec.stamp, &stamp) == REC_OK:
+            size += stamp.message.n
+    return size
+
+
+cdef uint64_t history_bytes(const kv_store *ops, void *txn, const Record *rec) noexcept:
+    """Returns the bytes that became history when this record was written."""
+    cdef uint64_t size = record_bytes(ops, txn, rec) if rec.flags & REC_TOMBSTONE else 0
+    cdef Record previous
+    if rec.prev_main and read_head(ops, txn, rec.prev_main, rec.prev_sub, &previous) == REC_OK:
+        if not previous.flags & REC_TOMBSTONE:      # a tombstone has counted itself
+            size += record_bytes(ops, txn, &previous)
+    return size
+
+
+cdef class HistoryScan:
+    """Visits each record after the compact revision once, in slices.
+
+    It holds only a position. So each slice may read another snapshot, or another generation.
+    """
+
+    cdef readonly uint64_t revision
+    """The revision of the last record that was visited."""
+    cdef uint32_t next_sub
+
+    def step(self, RangeReader reader not None, uint64_t bytes_max):
+        """Visits the next records, until they have `bytes_max` of history or the slice is over.
+
+        Returns their bytes of history, or None if no record is left. Errors: DiskError.
+        """
+        assert reader.txn != NULL, "refresh the reader first"
+        if self.revision <= reader.heads.compacted:
+            self.revision, self.next_sub = reader.heads.compacted + 1, 0
+        cdef const kv_store *ops = &reader.store.ops
+        cdef uint8_t space[REC_KEY_BYTES]
+        cdef Scan scan = scan_open(ops, reader.txn, TREE_REVS,
+                                   record_key(space, self.revision, self.next_sub, 0))
+        cdef uint64_t main, found = 0, chunks = 0
+        cdef uint32_t sub, chunk
+        cdef bint has_moved = False
+        cdef Record rec
+        while scan_next(&scan):
+            chunks += 1
+            if decode_record_key(scan.key, &main, &sub, &chunk) != REC_OK or chunk != 0:
+                continue
+            if not self.revision <= main <= reader.heads.revision:      # a damaged key
+                continue
+            self.revision, self.next_sub, has_moved = main, sub + 1, True
+            if decode_record(scan.value, main, sub, &rec) == REC_OK:
+                found += history_bytes(ops, reader.txn, &rec)
+            if found >= bytes_max or chunks >= SLICE_CHUNKS_MAX:
+                break
+        must(scan_close(&scan))
+        return found if has_moved else None
+
+
+def is_freeing(RangeReader reader not None):
+    """Returns whether compacted records still take space in the reader's snapshot."""
+    return reader.heads.freed_wholly < reader.heads.compacted
