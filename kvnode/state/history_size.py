@@ -50,15 +50,19 @@ class HistorySize:
         while self.portions and self.portions[0].revision <= compact_revision:
             self.portions.popleft()
 
-    def wanted_revision(self, used: int, quota: int) -> int:
-        """Returns the revision to compact to, or 0. `used` is live data and history together."""
+    def wanted_revision(self, used: int, quota: int, highest: int) -> int:
+        """Returns the revision to compact to, which is at most `highest`, or 0.
+
+        `used` is live data and history together.
+        """
         left = sum(portion.size for portion in self.portions)
         limit = self.limit(used - left, quota)
         if left <= limit:
             return 0
         wanted = 0
         for portion in self.portions:
-            if left <= limit and left - portion.size < limit * KEPT_PART:
+            is_enough = left <= limit and left - portion.size < limit * KEPT_PART
+            if is_enough or portion.revision > highest:
                 break
             left -= portion.size
             wanted = portion.revision

@@ -51,8 +51,7 @@ class HistoryMeter:
         if is_freeing(reader):
             return 0        # what is not freed yet would count as live data
         self.history.forget(reader.compact_revision)
-        wanted = min(self.history.wanted_revision(*self._used_and_quota()), highest)
-        return wanted if wanted > reader.compact_revision else 0
+        return self.history.wanted_revision(*self._used_and_quota(), highest)
 
     def _measure(self, reader: RangeReader, last_revision: int) -> bool:
         """Scan for MEASURE_SECONDS. Return whether all up to `last_revision` is measured."""

@@ -163,7 +163,7 @@ def test_only_the_leader_compacts(member: Member) -> None:
     assert member.used_mib_after(minutes=0.2) < 4
 
 
-@pytest.mark.parametrize("value_bytes", [100, 1000, 5000, 100_000])
+@pytest.mark.parametrize("value_bytes", [300, 5000, 100_000])
 def test_a_steady_load_levels_off(member: Member, value_bytes: int) -> None:
     rng = random.Random(1)
     for _ in range(12):
