@@ -99,10 +99,10 @@ fuzz: setup
 soak: setup
 	@$(PY) -m tests.soak --seconds $(or $(SECONDS),3600) --seed $(or $(SEED),0) $(ARGS)
 
-# The report is printed even if a test fails.
+# The report is printed even if a test fails. coverage can't see into compiled modules.
 coverage: setup
 	@rm -rf build/coverage
-	@$(PY) -m coverage run -m pytest -n auto $(QUICK) $(ARGS); \
+	@KVNODE_TEST_SOURCE=1 $(PY) -m coverage run -m pytest -n auto $(QUICK) $(ARGS); \
 	  status=$$?; $(PY) -m coverage combine -q && $(PY) -m coverage report && exit $$status
 
 # auditwheel bundles LMDB and nghttp2, and checks that the wheel runs with glibc 2.24.

@@ -1,4 +1,4 @@
-"""Builds kvnode's Cython extensions.
+"""Builds kvnode's Cython extensions: the .pyx files, and the typed modules (.py with a .pxd).
 
 KVNODE_EXT=crc32c,ranges   builds only these modules (named without their package)
 KVNODE_CLIENT_ONLY=1       builds only what clients need, as on every system but Linux
@@ -18,6 +18,9 @@ import runpy
 import shlex
 import shutil
 import sys
+from functools import partial
+from pathlib import Path
+from types import SimpleNamespace
 
 from Cython.Build import cythonize
 from setuptools import Extension, setup
@@ -39,12 +42,36 @@ CLIENT_SOURCES = [
     "kvnode/_core/codec/results.pyx",
     *glob.glob("kvnode/_core/loadgen/*.pyx"),
 ]
+HEADERS = glob.glob("kvnode/_core/**/*.h", recursive=True)      # Cython tracks only .pxd files
 LIBRARIES = {
     "grpc_calls": ["nghttp2"],
     "connection": ["nghttp2"],
     "lmdb_store": ["lmdb"],
     "log_writer": ["pthread"],
 }
+DIRECTIVES = {
+    "language_level": 3,
+    "binding": False,
+    # These three and CYTHON_RUNTIME halve the time of the C compiler.
+    "auto_pickle": False,
+    "optimize.unpack_method_calls": False,
+    "emit_code_comments": False,
+}
+PYX_DIRECTIVES = DIRECTIVES | {
+    "boundscheck": False,
+    "wraparound": False,
+    "cdivision": True,
+    "initializedcheck": False,
+    "embedsignature": True,
+}
+# A typed module keeps Python's checks. Its annotations are for mypy, and its .pxd is for Cython.
+TYPED_DIRECTIVES = DIRECTIVES | {
+    "annotation_typing": False,
+    "infer_types": True,
+    "nonecheck": True,
+    "overflowcheck": True,
+}
+typed_modules = SimpleNamespace(**runpy.run_path("kvnode/base/typed_modules.py"))
 
 flags = ["-O2", "-g1", "-fno-plt", "-fno-strict-aliasing", "-Wno-unused-function"]
 links: list[str] = []
@@ -54,7 +81,9 @@ macros: list[tuple[str, str | None]] = [("__throw_bad_array_new_length", "__thro
 if SANITIZE:
     links = [f"-fsanitize={SANITIZE}"]
     flags = ["-O1", "-g", "-fno-omit-frame-pointer", *links]
-flags += shlex.split(os.environ.get("CFLAGS", ""))
+user_flags = shlex.split(os.environ.get("CFLAGS", ""))
+typed_flags = [*flags, "-O1", *user_flags]      # they have no inner loops that -O2 would speed up
+flags += user_flags
 
 sources = glob.glob("kvnode/**/*.pyx", recursive=True)
 if CLIENT_ONLY:
@@ -76,10 +105,23 @@ for path in sorted(sources):
             define_macros=macros,
             extra_compile_args=flags,
             extra_link_args=links,
-            # Cython tracks dependencies on .pxd files itself.
-            depends=glob.glob("kvnode/_core/**/*.h", recursive=True),
+            depends=HEADERS,
         )
     )
+
+typed_extensions = [
+    Extension(
+        ".".join(path.with_suffix("").parts),
+        [str(path)],
+        include_dirs=["kvnode/_core/bytes"],
+        define_macros=macros,
+        extra_compile_args=typed_flags,
+        extra_link_args=[*links, f"-Wl,--defsym={typed_modules.checksum_symbol(path)}=0"],
+        depends=HEADERS,
+    )
+    for path in typed_modules.sources()
+    if not CLIENT_ONLY and (not ONLY or path.stem in ONLY)
+]
 
 
 class BuildExtensions(build_ext):
@@ -112,25 +154,24 @@ class BuildExtensions(build_ext):
 def translate() -> list[Extension]:
     """Generates the protobuf modules and the C sources. Returns the extensions made of those."""
     runpy.run_path("tools/gen_proto.py")["main"]()
-    return cythonize(
-        extensions,
-        build_dir="build/cython",
-        nthreads=JOBS,
-        shared_utility_qualified_name=CYTHON_RUNTIME,
-        compiler_directives={
-            "language_level": 3,
-            "boundscheck": False,
-            "wraparound": False,
-            "cdivision": True,
-            "initializedcheck": False,
-            "embedsignature": True,
-            "binding": False,
-            # These three and CYTHON_RUNTIME halve the time of the C compiler.
-            "auto_pickle": False,
-            "optimize.unpack_method_calls": False,
-            "emit_code_comments": False,
-        },
-    )
+    for extension in typed_extensions:
+        # Cython goes by the times of files, and would miss an edit made during the last build.
+        path = Path(extension.sources[0])
+        if not typed_modules.is_built(path, "build/extensions" / path.parent):
+            for suffix in (".c", ".cpp"):
+                ("build/cython" / path.with_suffix(suffix)).unlink(missing_ok=True)
+    run = partial(cythonize, build_dir="build/cython", nthreads=JOBS,
+                  shared_utility_qualified_name=CYTHON_RUNTIME)
+    return (run(extensions, compiler_directives=PYX_DIRECTIVES)
+            + run(typed_extensions, compiler_directives=TYPED_DIRECTIVES))
+
+
+def remove_former_binaries() -> None:
+    """Removes the binary of each module that is no longer typed, because it hides the source."""
+    for binary in Path("kvnode").rglob("*.so"):
+        source = binary.with_name(binary.name.partition(".")[0] + ".py")
+        if source.exists() and not source.with_suffix(".pxd").exists():
+            binary.unlink()
 
 
 # Since Python 3.14, Cython's worker processes import this file.
@@ -139,9 +180,11 @@ if __name__ == "__main__":
         # setuptools would pack all that earlier builds left there, such as deleted modules.
         for folder in glob.glob("build/lib.*"):
             shutil.rmtree(folder)
+    if IN_PLACE:
+        remove_former_binaries()
     only_metadata = {"dist_info", "egg_info", "sdist"}.intersection(sys.argv)
     setup(
-        ext_modules=extensions if only_metadata else translate(),
+        ext_modules=extensions + typed_extensions if only_metadata else translate(),
         cmdclass={"build_ext": BuildExtensions},
         options={"build_ext": {"parallel": JOBS}},
     )

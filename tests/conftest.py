@@ -26,7 +26,10 @@ from tests.support.node import Node
 from tests.support.paths import ROOT
 from tests.support.process import recent_output
 
-pytest_plugins = ["tests.support.environment", "tests.support.reaper", "tests.support.skips"]
+pytest_plugins = [
+    "tests.support.environment", "tests.support.from_source", "tests.support.reaper",
+    "tests.support.skips",
+]
 
 Node.quick = True
 # A background job inherits an ignored SIGINT, and would pass that on to the commands under test.

@@ -22,14 +22,16 @@ def main() -> int:
     bar = Progress("kvnode setup: compiling", BarColumn(), TaskProgressColumn(),
                    TimeElapsedColumn(), console=Console(stderr=True), refresh_per_second=2)
     task = bar.add_task("", total=100)
-    messages = []
+    messages, percent = [], 0.0
     build = subprocess.Popen(COMMAND, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True)
     with bar, build:
         for line in build.stdout:
             if step := STEP.match(line):
                 stage = PERCENT_OF_STAGE[step["stage"]]
                 finished = (int(step["number"]) - 1) / int(step["count"])
-                bar.update(task, completed=stage.start + finished * len(stage))
+                # Cython counts from 1 again for the typed modules.
+                percent = max(percent, stage.start + finished * len(stage))
+                bar.update(task, completed=percent)
             elif not line.startswith("Compiling "):     # Cython's list of changed files
                 messages.append(line)
         if build.wait() == 0:

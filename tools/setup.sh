@@ -44,7 +44,10 @@ check_python_version() {
 packages_sum() { { pwd; uname -sm; cat pyproject.toml uv.lock tools/setup.sh; } | cksum; }
 sources_sum() {
   { packages_sum
-    cat setup.py tools/gen_proto.py
+    cat setup.py tools/gen_proto.py kvnode/base/typed_modules.py
+    find kvnode -name '*.pxd' | LC_ALL=C sort | while read -r types; do     # the typed modules
+      [ ! -e "${types%.pxd}.py" ] || cat "${types%.pxd}.py"
+    done
     find kvnode tests/ext \( -name '*.pyx' -o -name '*.pxd' -o -name '*.h' -o -name '*.proto' \) \
       -print0 | LC_ALL=C sort -z | xargs -0 cat; } | cksum
 }

@@ -48,7 +48,7 @@ import setproctitle
 from kvnode._core.shared import meters, metrics
 from kvnode._core.shared.counters import APPLIED, QUARANTINE, SharedCounters
 from kvnode._core.state.fsck import CRASH_SIGNALS
-from kvnode.base import failpoint, open_files
+from kvnode.base import failpoint, open_files, typed_modules
 from kvnode.base.backoff import Backoff
 from kvnode.base.clock import random_fraction
 from kvnode.base.config import Config
@@ -570,6 +570,9 @@ def run(config: Config, warnings: Sequence[str] = ()) -> int:
     """
     if not __debug__:
         print("kvnode: assertions protect your data: do not run python with -O", file=sys.stderr)
+        return 2
+    if problem := typed_modules.build_problem():
+        print(f"kvnode: {problem}", file=sys.stderr)
         return 2
     try:
         set_up_log(config)

@@ -17,6 +17,7 @@ from pathlib import Path
 
 import pytest
 
+from kvnode.base import typed_modules
 from tests.support.paths import ROOT
 
 TESTS = [
@@ -24,8 +25,9 @@ TESTS = [
     "tests/unit/etcd_files/test_files.py", "tests/unit/net/test_process_sockets.py",
     "tests/unit/server/gateway/test_gateway.py", "tests/unit/state/test_lessor.py",
     "tests/unit/storage/log/test_disk.py", "tests/unit/storage/test_flusher.py",
+    "tests/unit/raft/test_codec.py", "tests/unit/server/consensus/test_entry_path.py",
 ]
-TEST_PARTS = EXTENSION_PARTS = 4
+TEST_PARTS, EXTENSION_PARTS = 4, 5
 # The copy keeps the plain extensions and the generated C, but not the compiler's own results.
 SKIPPED = ("extensions", "lib.*", "temp.*", ".git", ".venv", "bin", ".hypothesis", ".*_cache",
            "__pycache__")
@@ -48,6 +50,7 @@ def test_core_under_sanitizers(tmp_path: Path, extensions: int, tests: int) -> N
     copy = tmp_path / "tree"
     shutil.copytree(ROOT, copy, ignore=shutil.ignore_patterns(*SKIPPED))
     sources = sorted(copy.glob("kvnode/**/*.pyx")) + sorted(copy.glob("tests/ext/*.pyx"))
+    sources += [copy / path.relative_to(ROOT) for path in typed_modules.sources()]
     # Neighbours stay together, because they pass each other buffers on the stack.
     size = math.ceil(len(sources) / EXTENSION_PARTS)
     sources = sources[extensions * size :][:size]

@@ -12,6 +12,7 @@ import random
 import sys
 from collections import Counter
 
+from kvnode.base.typed_modules import build_problem
 from tests.sim.seeds import run_many
 from tests.sim.simulation import Report, Simulation
 from tests.sim.world import SafetyError
@@ -112,4 +113,4 @@ def main() -> int:
 
 
 if __name__ == "__main__":
-    sys.exit(main())
+    sys.exit(build_problem() or main())

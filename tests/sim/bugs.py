@@ -57,6 +57,7 @@ from kvnode.storage.table_registry import TableRegistry
 from tests.sim import databases, faults, readers
 from tests.sim.simulation import Simulation
 from tests.sim.world import SECOND
+from tests.support import compiled
 from tests.support.repeating import forget_sessions
 from tests.unit.raft import seeded_bugs as raft_bugs
 
@@ -153,7 +154,7 @@ def commit_index_too_high(patch: Patch) -> None:
         link, log, log.last_index if link.deferred else committed))
 
 
-def ignore_quarantine_in(name: str, module: object) -> Callable[[Patch], None]:
+def ignore_quarantine_in(title: str, name: str, module: object) -> Callable[[Patch], None]:
     def bug(patch: Patch) -> None:
         original = getattr(module, name)
 
@@ -165,15 +166,14 @@ def ignore_quarantine_in(name: str, module: object) -> Callable[[Patch], None]:
 
         patch.setattr(module, name, trusting)
 
+    bug.__name__ = bug.__qualname__ = title
     return bug
 
 
-quarantined_votes = ignore_quarantine_in("on_vote_request", election)
-quarantined_votes.__name__ = "quarantined_votes"
-quarantined_acknowledges = ignore_quarantine_in("on_append", replication)
-quarantined_acknowledges.__name__ = "quarantined_acknowledges"
-quarantined_leads = ignore_quarantine_in("promotable", Raft)
-quarantined_leads.__name__ = "quarantined_leads"
+quarantined_votes = ignore_quarantine_in("quarantined_votes", "on_vote_request", election)
+quarantined_acknowledges = ignore_quarantine_in(
+    "quarantined_acknowledges", "on_append", replication)
+quarantined_leads = ignore_quarantine_in("quarantined_leads", "promotable", Raft)
 
 
 def quarantine_lost_on_restart(patch: Patch) -> None:
@@ -580,4 +580,7 @@ def main() -> int:
 
 
 if __name__ == "__main__":
+    if not compiled.uses_source():
+        compiled.use_source()
+        os.execv(sys.executable, sys.orig_argv)
     sys.exit(main())

@@ -67,6 +67,7 @@ def test_many_seeds(first: int) -> None:
     assert any(r.stalls for r in reports) and any(r.bypasses for r in reports)
 
 
+@pytest.mark.from_source
 def test_every_bug_changes_the_product() -> None:
     """Of the simulator itself, a bug may only change where the faults strike."""
     for bug in BUGS + bugs.HARMLESS:
@@ -113,6 +114,7 @@ FAST_BUGS = [
 
 
 @pytest.mark.parametrize("bug", FAST_BUGS, ids=lambda bug: bug.__name__)
+@pytest.mark.from_source
 def test_bug_is_caught(bug: Callable[[Patch], None]) -> None:
     found = catch(bug)
     assert found is not None, f"{bug.__name__} was not caught in {SEEDS_MAX} seeds"
@@ -122,5 +124,6 @@ def test_bug_is_caught(bug: Callable[[Patch], None]) -> None:
 @pytest.mark.slow(seconds=200)
 @pytest.mark.parametrize("bug", [bug for bug in BUGS if bug not in FAST_BUGS],
                          ids=lambda bug: bug.__name__)
+@pytest.mark.from_source
 def test_remaining_bug_is_caught(bug: Callable[[Patch], None]) -> None:
     test_bug_is_caught(bug)

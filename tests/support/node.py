@@ -17,6 +17,7 @@ from collections.abc import Mapping, Sequence
 from pathlib import Path
 
 from kvnode.cli.maintenance import verify
+from tests.support.patched_node import needs_source
 from tests.support.paths import ROOT
 from tests.support.process import Server, descendants, free_ports, send_signal
 from tests.support.warm import Warm
@@ -65,7 +66,8 @@ class Node(Server):
         )
 
     def _launch(self) -> subprocess.Popen[str] | Warm:
-        if self.quick and self.argv[: len(CLI)] == CLI and "LD_PRELOAD" not in self.env:
+        loads_other_code = "LD_PRELOAD" in self.env or needs_source(self.env)
+        if self.quick and self.argv[: len(CLI)] == CLI and not loads_other_code:
             return Warm(self.argv[len(CLI) :], self.env)
         return super()._launch()
 

@@ -28,12 +28,13 @@ long. The node's processes are forked from this one, so they inherit the patches
 from __future__ import annotations
 
 import os
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from dataclasses import replace
 from functools import partial
 from typing import TYPE_CHECKING
 
 from kvnode.cli.main import main
+from tests.support import compiled
 
 if TYPE_CHECKING:
     from kvnode.server.process import Start
@@ -214,10 +215,18 @@ CHANGES: dict[str, Callable[[str], None]] = {
         start_speed,
     )
 }
+# These seeded bugs replace methods of typed modules, so their nodes run the sources.
+NEED_SOURCE = {"KVNODE_TEST_APPLY_BUG", "KVNODE_TEST_EARLY_CUT", "KVNODE_TEST_NO_WINDOW"}
+
+
+def needs_source(env: Mapping[str, str]) -> bool:
+    return any(env.get(name) for name in NEED_SOURCE)
 
 
 def run() -> None:
     """Applies the patches that the environment selects and runs the command in sys.argv."""
+    if needs_source(os.environ):
+        compiled.use_source()
     for name, change in CHANGES.items():
         if value := os.environ.pop(name, ""):
             change(value)

@@ -23,6 +23,7 @@ SEEDS = 100
 
 
 @pytest.mark.parametrize("bug", BUGS, ids=lambda bug: bug.__name__)
+@pytest.mark.from_source
 def test_bug_is_caught(bug: Callable[[Patch], None]) -> None:
     with pytest.MonkeyPatch.context() as patch:
         bug(patch)
@@ -40,6 +41,8 @@ def test_bug_is_caught(bug: Callable[[Patch], None]) -> None:
                     if number % 50 == 0:
                         run.cluster.check_logs()
                 run.converge()
+            except (AttributeError, NameError, TypeError):
+                raise       # the patch no longer fits the code, which is not a catch
             except Exception as error:
                 text = str(error).splitlines()[0] if str(error) else ""
                 print(f"\n{bug.__name__}: seed {seed}, {type(error).__name__}: {text[:70]}")

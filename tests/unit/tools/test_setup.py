@@ -13,7 +13,8 @@ import pytest
 
 from tools import checks
 
-SMALL = {"crc32c": "kvnode._core.bytes.crc32c", "forks": "kvnode._core.client.forks"}
+SMALL = {"crc32c": "kvnode._core.bytes.crc32c", "forks": "kvnode._core.client.forks",
+         "proposals": "kvnode.server.consensus.proposals"}
 """The only extensions of the package that these tests build."""
 
 
@@ -64,6 +65,11 @@ def test_make_run_builds_only_what_is_needed_and_only_once(tree: Path) -> None:
     show = f"import {SMALL['forks']} as changed; print(changed.ADDED)"
     assert output(tree, ".venv/bin/python", "-c", show) == "7\n"
 
+    typed = tree / "kvnode/server/consensus/proposals.py"
+    typed.write_text(typed.read_text() + "ADDED = 7\n")
+    os.utime(typed, (1e9, 1e9))     # the content counts, not the time
+    assert compiled_by(*setup) == {"proposals"}
+
     # A wheel reuses the extensions, but nothing else that an earlier build left.
     (left,) = tree.glob("build/lib.*/kvnode")
     (left / "deleted.py").touch()
@@ -72,6 +78,10 @@ def test_make_run_builds_only_what_is_needed_and_only_once(tree: Path) -> None:
         names = wheel.namelist()
     assert "kvnode/proto/rpc_pb2.py" in names and "kvnode/deleted.py" not in names
     assert len([name for name in names if name.endswith(".so")]) == len(SMALL) + 1
+
+    typed.with_suffix(".pxd").unlink()
+    output(*setup)
+    assert not list(typed.parent.glob("proposals.*.so"))
 
 
 @pytest.mark.slow(seconds=20)

@@ -19,6 +19,7 @@ from pathlib import Path
 import pytest
 
 from kvnode import __version__
+from kvnode.base import typed_modules
 from tests.support.node import Node
 from tests.support.pages import CONSOLE, check_console
 from tests.support.paths import ROOT
@@ -110,9 +111,10 @@ def test_the_wheel_has_every_file(dist: Path) -> None:
         names = {re.sub(r"\.cpython-.*\.so$", ".pyx", name) for name in archive.namelist()
                  if not name.endswith("/")}
     names.remove("kvnode/_core/_cython_runtime.pyx")    # this extension has no source file
+    typed = {str(path.relative_to(ROOT).with_suffix(".pyx")) for path in typed_modules.sources()}
     info = f"kvnode-{__version__}.dist-info/"
     assert {name for name in names if not name.startswith((info, "kvnode.libs/"))} == {
-        name for name in files_in("kvnode") if not name.endswith((".pxd", ".h"))}
+        name for name in files_in("kvnode") if not name.endswith(".h")} | typed
     bundled = re.findall(r"kvnode\.libs/lib(\w+)-", " ".join(names))
     assert sorted(bundled) == ["lmdb", "nghttp2"]
     assert {f"{info}licenses/licenses/{name}.txt" for name in bundled} <= names

@@ -1,0 +1,41 @@
+"""Finds the typed modules, and checks that their binaries were built from the current sources.
+
+A typed module is a .py file with a .pxd file beside it, which gives it C types. Python imports its
+binary if there is one, and else the source. So without this check, an old binary would hide an
+edit, and a missing one would go unnoticed.
+
+setup.py runs this file before anything is built, so it imports only the standard library.
+"""
+
+import zlib
+from importlib.machinery import EXTENSION_SUFFIXES
+from pathlib import Path
+
+PACKAGE = Path(__file__).parents[1]
+
+
+def sources() -> list[Path]:
+    """Returns the .py file of each typed module."""
+    paths = (path.with_suffix(".py") for path in PACKAGE.rglob("*.pxd"))
+    return sorted(path for path in paths if path.stem != "__init__" and path.exists())
+
+
+def checksum_symbol(source: Path) -> str:
+    """Returns the symbol that setup.py links into the module's binary."""
+    text = source.read_bytes() + source.with_suffix(".pxd").read_bytes()
+    return f"kvnode_source_{zlib.crc32(text):08x}"
+
+
+def is_built(source: Path, folder: Path) -> bool:
+    """Returns whether `folder` has a binary of the module as it is now."""
+    binary = folder / (source.stem + EXTENSION_SUFFIXES[0])
+    return binary.exists() and checksum_symbol(source).encode() in binary.read_bytes()
+
+
+def build_problem() -> str:
+    """Returns a message for the user if a binary is missing or out of date, and else ""."""
+    names = [str(one.relative_to(PACKAGE)) for one in sources() if not is_built(one, one.parent)]
+    if not names:
+        return ""
+    return (f"these modules are not compiled, or have changed since: {', '.join(names)}; "
+            "run `make setup`, or install kvnode again")

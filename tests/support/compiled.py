@@ -1,0 +1,66 @@
+"""Chooses between the binaries and the sources of typed modules, and refuses useless patches.
+
+Compiled code reaches whatever a .pxd file declares directly, and would ignore a patch of it. After
+`install`, such a patch raises TypeError. To patch it anyway, run the sources: with the mark
+`from_source` for one test, or with KVNODE_TEST_SOURCE=1 for a whole process.
+"""
+
+from __future__ import annotations
+
+import os
+import sys
+from collections.abc import Sequence
+from importlib.machinery import ExtensionFileLoader, ModuleSpec, PathFinder
+from importlib.util import spec_from_file_location
+from pathlib import Path
+from types import ModuleType
+
+SOURCE_VARIABLE = "KVNODE_TEST_SOURCE"
+ALWAYS_COMPILED = {"kvnode.raft.types"}     # because a .pyx file cimports it
+
+
+class GuardedModule(ModuleType):
+    def __setattr__(self, name: str, value: object) -> None:
+        names = vars(self)
+        is_own_class = isinstance(names.get(name), type) and names[name].__module__ == self.__name__
+        if name not in names or name in names.get("__pyx_capi__", ()) or is_own_class:
+            raise TypeError(f"compiled code would ignore a patch of {self.__name__}.{name}: see "
+                            '"Typed modules" in CONTRIBUTING.md')
+        super().__setattr__(name, value)
+
+
+class GuardingLoader(ExtensionFileLoader):
+    def exec_module(self, module: ModuleType) -> None:
+        super().exec_module(module)
+        module.__class__ = GuardedModule
+
+
+class Finder:
+    @staticmethod
+    def find_spec(name: str, path: Sequence[str] | None, _: object = None) -> ModuleSpec | None:
+        spec = PathFinder.find_spec(name, path) if name.startswith("kvnode.") else None
+        if spec and isinstance(spec.loader, ExtensionFileLoader):
+            source = Path(spec.origin).with_name(name.rpartition(".")[2] + ".py")
+            if uses_source() and source.exists() and name not in ALWAYS_COMPILED:
+                return spec_from_file_location(name, source)
+            spec.loader = GuardingLoader(name, spec.origin)
+        return spec
+
+
+def install() -> None:
+    """Guards kvnode's compiled modules, and makes later imports obey KVNODE_TEST_SOURCE."""
+    if Finder in sys.meta_path:
+        return
+    sys.meta_path.insert(0, Finder)
+    for name, module in list(sys.modules.items()):
+        if name.startswith("kvnode.") and isinstance(module.__spec__.loader, ExtensionFileLoader):
+            module.__class__ = GuardedModule
+
+
+def uses_source() -> bool:
+    return os.environ.get(SOURCE_VARIABLE) == "1"
+
+
+def use_source() -> None:
+    """Selects the sources. Call it before the node's modules are imported."""
+    os.environ[SOURCE_VARIABLE] = "1"
