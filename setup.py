@@ -82,7 +82,9 @@ if SANITIZE:
     links = [f"-fsanitize={SANITIZE}"]
     flags = ["-O1", "-g", "-fno-omit-frame-pointer", *links]
 user_flags = shlex.split(os.environ.get("CFLAGS", ""))
-typed_flags = [*flags, "-O1", *user_flags]      # they have no inner loops that -O2 would speed up
+# Typed modules have no inner loops that -O2 would speed up. Cython generates a wrong pointer if a
+# cpdef method is passed as a callback.
+typed_flags = [*flags, "-O1", "-Werror=incompatible-pointer-types", *user_flags]
 flags += user_flags
 
 sources = glob.glob("kvnode/**/*.pyx", recursive=True)

@@ -95,24 +95,8 @@ class _Links(ProcessLinks):
         super().__init__(io, routed)
         self.processes: dict[Peer, tuple[int, int]] = {}     # (pid, pidfd)
 
-    def send(self, peer: Peer, kind: int, *parts: bytes | memoryview) -> None:
-        """Queues one frame. It is dropped if the peer is lost, which `receive` reports."""
-        if not self.write(peer, kind, parts):
-            self.lose(peer)
-
-    def receive(self) -> list[Message]:
-        """Returns the frames that have arrived, and GONE for each lost peer. Blocking: never."""
-        while (first := self.read()) is not None:
-            route, frame, fd = first
-            if route in self.peers:
-                _enlarge_send_buffer(fd)
-            else:
-                self.on_stranger(route, frame)
-        if not self.inbox:
-            # This saves a system call per frame. After a death, the descriptor stays readable.
-            self.check_peers()
-        messages, self.inbox = self.inbox, []
-        return messages
+    def on_first_frame(self, fd: int) -> None:
+        _enlarge_send_buffer(fd)
 
     def add(self, route: bytes, pid: int, pidfd: int) -> Peer:
         """Starts a link. It takes over the pidfd."""

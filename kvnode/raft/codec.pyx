@@ -23,10 +23,11 @@ from libc.stdint cimport uint8_t, uint32_t, uint64_t
 from libc.string cimport memcpy
 
 from kvnode._core.bytes.buf cimport kv_load_u32, kv_load_u64, kv_store_u32, kv_store_u64
+from kvnode.raft.types cimport Message
 
 from kvnode.base.errors import DecodeError
 from kvnode.raft.configuration import decode_configuration, encode_configuration
-from kvnode.raft.types import ENTRY_CONFIGURATION, MESSAGE_TYPES, Entry, Message, Snapshot
+from kvnode.raft.types import ENTRY_CONFIGURATION, MESSAGE_TYPES, Entry, Snapshot
 
 cdef enum:
     VERSION = 1
@@ -71,25 +72,29 @@ def encode_entries(entries):
     return out
 
 
-def encode_message(message):
+def encode_message(Message message not None):
     """Encode a `Message`."""
     cdef bytes configuration = b"", out
     cdef uint8_t *p
-    cdef int i
-    entries, snapshot = message[7], message[12]
+    entries, snapshot = message.entries, message.snapshot
     cdef size_t size = HEAD + entries_size(entries)
     if snapshot is not None:
         configuration = encode_configuration(snapshot.configuration)
         size += SNAPSHOT_HEAD + <size_t> len(configuration)
     out = PyBytes_FromStringAndSize(NULL, <Py_ssize_t> size)
     p = <uint8_t *> PyBytes_AS_STRING(out)
-    p[0], p[1], p[3] = VERSION, <uint8_t> message[0], 0
-    p[2] = (REJECT if message[8] else 0) | (SNAPSHOT if snapshot is not None else 0)
+    p[0], p[1], p[3] = VERSION, <uint8_t> message.type, 0
+    p[2] = (REJECT if message.reject else 0) | (SNAPSHOT if snapshot is not None else 0)
     kv_store_u32(p + 4, <uint32_t> len(entries))
-    for i in range(6):      # to, sender, term, index, log_term, commit
-        kv_store_u64(p + 8 + 8 * i, message[1 + i])
-    for i in range(3):      # hint, context, commit_term
-        kv_store_u64(p + 56 + 8 * i, message[9 + i])
+    kv_store_u64(p + 8, message.to)
+    kv_store_u64(p + 16, message.sender)
+    kv_store_u64(p + 24, message.term)
+    kv_store_u64(p + 32, message.index)
+    kv_store_u64(p + 40, message.log_term)
+    kv_store_u64(p + 48, message.commit)
+    kv_store_u64(p + 56, message.hint)
+    kv_store_u64(p + 64, message.context)
+    kv_store_u64(p + 72, message.commit_term)
     p = put_entries(p + HEAD, entries)
     if snapshot is not None:
         kv_store_u64(p, snapshot.index)
@@ -149,9 +154,16 @@ cdef object decode(const uint8_t *p, size_t n):
         p += SNAPSHOT_HEAD + length
     if p != end:
         raise DecodeError("message: bytes after its end")
-    return new_tuple(Message, (
-        head[1], kv_load_u64(head + 8), kv_load_u64(head + 16), kv_load_u64(head + 24),
-        kv_load_u64(head + 32), kv_load_u64(head + 40), kv_load_u64(head + 48), tuple(entries),
-        bool(head[2] & REJECT), kv_load_u64(head + 56), kv_load_u64(head + 64),
-        kv_load_u64(head + 72), snapshot,
-    ))
+    cdef Message message = Message.__new__(Message)
+    message.type, message.reject = head[1], (head[2] & REJECT) != 0
+    message.to = kv_load_u64(head + 8)
+    message.sender = kv_load_u64(head + 16)
+    message.term = kv_load_u64(head + 24)
+    message.index = kv_load_u64(head + 32)
+    message.log_term = kv_load_u64(head + 40)
+    message.commit = kv_load_u64(head + 48)
+    message.hint = kv_load_u64(head + 56)
+    message.context = kv_load_u64(head + 64)
+    message.commit_term = kv_load_u64(head + 72)
+    message.entries, message.snapshot = tuple(entries), snapshot
+    return message

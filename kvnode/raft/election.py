@@ -13,6 +13,7 @@ its log raises its commit index.
 """
 
 from collections.abc import Collection, Sequence
+from dataclasses import replace
 
 from kvnode.base.ids import MemberID, Term
 from kvnode.raft import replication, types
@@ -55,7 +56,7 @@ def _vote_requests(r: Raft, kind: int, term: Term, context: int) -> list[Message
         kind, NO_MEMBER, r.id, term, r.log.last_index, r.log.last_term, r.log.committed,
         context=context, commit_term=r.log.term(r.log.committed),
     )
-    return [request._replace(to=voter) for voter in r.configuration.voters if voter != r.id]
+    return [replace(request, to=voter) for voter in r.configuration.voters if voter != r.id]
 
 
 def refuse_vote(r: Raft, message: Message) -> None:

@@ -36,7 +36,7 @@ from kvnode.raft.errors import CompactedError, LogLostError
 from kvnode.raft.types import ENTRY_CONFIGURATION, Entry, Snapshot, Span, data_bytes
 
 
-@dataclass(slots=True)
+@dataclass(eq=False, repr=False)
 class PendingWrite:
     """A Ready that is being written, with the state that it will make durable."""
 

@@ -37,8 +37,6 @@ _VOTE_REQUESTS = frozenset((types.VOTE, types.PRE_VOTE))
 class Node(Raft):
     """The interface to Raft. Its methods only change state, and `ready` returns the work to do."""
 
-    __slots__ = ()
-
     campaign = election.maybe_campaign
     give_up_leadership = election.give_up_leadership
     maybe_successor = election.maybe_successor

@@ -7,7 +7,7 @@ from kvnode.base.ids import Index, MemberID
 from kvnode.raft.types import ReadState
 
 
-@dataclass(slots=True)
+@dataclass(eq=False, repr=False)
 class Round:
     """A heartbeat round in progress."""
 

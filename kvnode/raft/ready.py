@@ -18,7 +18,7 @@ from kvnode.raft.types import (
 )
 
 
-@dataclass(slots=True)
+@dataclass(eq=False, repr=False)
 class Ready:
     """Everything that the caller must do now, in the order given in `kvnode.raft`.
 

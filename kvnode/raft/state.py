@@ -39,19 +39,6 @@ from kvnode.raft.types import (
 class Raft:
     """The whole state of one member."""
 
-    # Without slots, an object with this many attributes makes every access slower.
-    __slots__ = (
-        "commit_handed", "config", "configuration", "configuration_handed", "configuration_index",
-        "durable_commit", "durable_term", "durable_vote", "election_elapsed", "forwarding",
-        "forwarding_bytes", "heartbeat_elapsed", "id", "ignored_pre_vote", "leader",
-        "leader_exited", "leader_handed", "log", "messages", "messages_after_persist", "muted",
-        "now", "pending_configuration_index", "progress", "quarantined",
-        "random_election_ticks", "reads", "ready_number", "removed", "role", "role_handed",
-        "snapshot_handed", "snapshot_requests", "sole", "term", "term_first_index", "term_handed",
-        "transferee", "uncommitted", "uncommitted_bytes", "vote", "vote_handed", "votes",
-        "withheld",
-    )
-
     def __init__(self, config: NodeConfig) -> None:
         config.validate()
         self.config = config

@@ -5,6 +5,7 @@ add new ones at the end.
 """
 
 from collections.abc import Iterable, Sequence
+from dataclasses import dataclass
 from enum import IntEnum
 from typing import Final, NamedTuple
 
@@ -116,7 +117,8 @@ class ReadState(NamedTuple):
     index: Index  # type: ignore[assignment]
 
 
-class Message(NamedTuple):
+@dataclass(frozen=True)
+class Message:
     """A message between members. Fields that are not listed for a type are 0 or empty.
 
     APPEND               index, log_term: the entry before `entries`; commit
@@ -142,7 +144,7 @@ class Message(NamedTuple):
     to: MemberID
     sender: MemberID
     term: Term
-    index: Index = Index(0)  # type: ignore[assignment]
+    index: Index = Index(0)
     log_term: Term = Term(0)
     commit: Index = Index(0)
     entries: Sequence[Entry] = ()

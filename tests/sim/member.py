@@ -14,6 +14,7 @@ from collections.abc import Callable
 from contextlib import ExitStack
 from random import Random
 from typing import TYPE_CHECKING
+from unittest import mock
 
 from kvnode._core.shared.counters import SharedCounters
 from kvnode._core.state.machine import Machine
@@ -30,6 +31,7 @@ from kvnode.net.peer_frames import START_BYTES, incarnation_after
 from kvnode.raft.errors import LogLostError
 from kvnode.raft.node import Node
 from kvnode.raft.ready import Ready
+from kvnode.server.consensus import startup
 from kvnode.server.consensus.consensus import Consensus, create_consensus
 from kvnode.server.process import EXIT_REMOVED, Founder, Layout, Start
 from kvnode.storage.log.log import Log
@@ -63,8 +65,6 @@ class MemberRandom(Random):
 
 class CheckedNode(Node):
     """A Raft node that passes every Ready to the simulator's checks."""
-
-    __slots__ = ()
 
     @property
     def member(self) -> Member:
@@ -278,11 +278,12 @@ class Member:
         """Creates the gateway, and starts consensus from the contents of the disk."""
         start = self.start_parameters()
         self.gateway = Gateway(self, start)
-        self.consensus = consensus = create_consensus(
-            start, self.loop, self.server, hello, Outside(self)   # type: ignore[arg-type]
-        )
+        with mock.patch.object(startup, "Node", CheckedNode):
+            self.consensus = consensus = create_consensus(
+                start, self.loop, self.server, hello, Outside(self)   # type: ignore[arg-type]
+            )
         node = consensus.node
-        node.__class__ = CheckedNode
+        assert isinstance(node, CheckedNode)
         node.config = dataclasses.replace(node.config, **self.sim.options)  # type: ignore[arg-type]
         consensus.entries.small_bytes = self.sim.small_bytes
         consensus.applier.backlog_max = BACKLOG_BYTES

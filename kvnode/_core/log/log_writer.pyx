@@ -19,6 +19,8 @@ This is a C thread because a Python thread must take the GIL between two groups,
 6-34 us p50 from submit to wake-up, on a disk without latency.
 """
 
+from cpython.buffer cimport PyBuffer_IsContiguous
+from cpython.memoryview cimport PyMemoryView_GET_BUFFER
 from libc.errno cimport EINTR, EIO, errno
 from libc.stdint cimport int64_t, uint8_t, uint64_t
 from libc.stdio cimport rename
@@ -69,7 +71,7 @@ cdef struct op_t:
     const char *src
     const char *dst
 
-# Shared by both threads. `lock` guards `stop`, `inbox`, `done`, `due_ns` and the failure.
+# Shared by both threads. `lock` guards all but `event_fd` and `group`.
 cdef struct state_t:
     pthread_mutex_t lock
     pthread_cond_t wake
@@ -78,6 +80,7 @@ cdef struct state_t:
     kv_buf inbox            # an array of op_t that waits for the thread
     kv_buf group            # the array of op_t that the thread is working on
     uint64_t done           # the highest finished ticket
+    uint64_t wakeups        # each is counted before it is written to the eventfd
     uint64_t due_ns         # when the current part should be synced, or when the last one was
     int failed              # errno, or 0
     const char *failed_in
@@ -95,6 +98,9 @@ cdef int fail(state_t *s, const char *call) noexcept nogil:
 
 cdef void wake_caller(state_t *s) noexcept nogil:
     cdef uint64_t one = 1
+    pthread_mutex_lock(&s.lock)
+    s.wakeups += 1
+    pthread_mutex_unlock(&s.lock)
     write(s.event_fd, &one, 8)
 
 
@@ -220,6 +226,7 @@ cdef class LogWriter:
     cdef pthread_t thread
     cdef bint running
     cdef uint64_t ticket    # the last one submitted
+    cdef uint64_t wakeups_read
     cdef object held        # (ticket, objects that the thread still reads, submit time in ns)
 
     def __cinit__(self):
@@ -286,10 +293,10 @@ cdef class LogWriter:
         Durability: when completed() >= ticket.
         """
         owner = memoryview(data)
-        cdef const uint8_t[::1] view = owner
-        cdef size_t size = view.shape[0]
-        assert size > tail, "nothing to write"
-        cdef op_t op = op_t(0, handle, &view[0], size - tail, tail, <int64_t>offset, NULL, NULL)
+        cdef Py_buffer *view = PyMemoryView_GET_BUFFER(owner)
+        assert PyBuffer_IsContiguous(view, b"C") and <size_t>view.len > tail, "nothing to write"
+        cdef op_t op = op_t(
+            0, handle, <uint8_t *>view.buf, view.len - tail, tail, <int64_t>offset, NULL, NULL)
         return self._submit(&op, owner, here)
 
     def rename(self, str src, str dst, int folder):
@@ -304,9 +311,13 @@ cdef class LogWriter:
 
     def completed(self):
         """Return the highest finished ticket. Also clear the eventfd and release old buffers."""
-        cdef uint64_t wakeups
-        if self.running:
-            read(self.s.event_fd, &wakeups, 8)
+        cdef uint64_t count = 0
+        pthread_mutex_lock(&self.s.lock)
+        cdef bint was_woken = self.s.wakeups != self.wakeups_read
+        pthread_mutex_unlock(&self.s.lock)
+        if was_woken and self.running:
+            read(self.s.event_fd, &count, 8)
+            self.wakeups_read += count
         cdef uint64_t done = self._done()
         while self.held and self.held[0][0] <= done:
             self.held.popleft()

@@ -79,12 +79,15 @@ cdef class Peer:
 
 
 cdef class ProcessLinks(Poller):
-    """Sends and receives frames on a ROUTER if `routed`, and else on a DEALER."""
+    """Sends and receives frames on a ROUTER if `routed`, and else on a DEALER.
+
+    A subclass handles the rare events: `on_first_frame`, `on_stranger`, `lose` and `check_peers`.
+    """
 
     cdef readonly SocketIO io
     cdef bint routed
     cdef readonly dict peers            # by routing id, which is b"" on a DEALER
-    cdef public list inbox              # of Message; the owner takes them
+    cdef readonly list inbox            # of Message, for the next `receive`
 
     def __init__(self, SocketIO io not None, bint routed):
         self.io = io
@@ -96,20 +99,20 @@ cdef class ProcessLinks(Poller):
     cdef bint has_pending(self) except -1:
         return len(self.inbox) > 0 or self.io.pending()
 
-    def read(self):
-        """Moves the frames that have arrived to `inbox`, and returns None. Blocking: never.
-
-        It stops early, and returns (route, frame, descriptor), after a peer's first frame and at
-        a frame from a connection that has no peer. Call it again after handling that.
-        """
+    def receive(self) -> list:
+        """Returns the frames that have arrived, and GONE for each lost peer. Blocking: never."""
         cdef zmq_msg m
         self.io.z.init(&m)
         try:
             while self.io.receive_part(&m):
-                if (news := self.accept(&m)) is not None:
-                    return news
+                self.accept(&m)
         finally:
             self.io.z.close(&m)
+        if not self.inbox:
+            # This saves a system call per frame. After a death, the descriptor stays readable.
+            self.check_peers()
+        messages, self.inbox = self.inbox, []
+        return messages
 
     cdef accept(self, zmq_msg *m):
         """Handles the message whose first part is `m`. libzmq delivers all parts at once."""
@@ -124,19 +127,20 @@ cdef class ProcessLinks(Poller):
         if io.z.more(m) or size == 0:
             while io.z.more(m) and io.receive_part(m):
                 pass
-            return None
-        if (peer := self.peers.get(route)) is not None:
+        elif (peer := self.peers.get(route)) is None:
+            self.on_stranger(route, frame[:size])
+        else:
             self.inbox.append(new_tuple(Message, (peer, <uint8_t> frame[0], frame[1:size])))
-            if peer.has_spoken:
-                return None
-            peer.has_spoken = True
-        return route, frame[:size], io.z.get(m, ZMQ_SRCFD_)
+            if not peer.has_spoken:
+                peer.has_spoken = True
+                self.on_first_frame(io.z.get(m, ZMQ_SRCFD_))
 
-    def write(self, Peer peer not None, uint8_t kind, tuple parts not None) -> bool:
-        """Queues one frame, unless the peer is lost. Returns False if its connection has broken."""
+    def send(self, Peer peer not None, uint8_t kind, *parts) -> None:
+        """Queues one frame. It is dropped if the peer is lost, which `receive` reports."""
         if self.peers.get(peer.key) is not peer:
-            return True
-        return self.send_route(peer.key) and self.send_frame(peer, kind, parts)
+            return
+        if not (self.send_route(peer.key) and self.send_frame(peer, kind, parts)):
+            self.lose(peer)
 
     cdef bint send_route(self, bytes route) except -1:
         """Starts a message. Returns False if the ROUTER no longer has this connection."""

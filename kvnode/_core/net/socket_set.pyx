@@ -11,9 +11,6 @@ cdef enum:
 cdef class SocketSet(Poller):
     """Sockets that are polled together. The owner may register other descriptors with `poll`."""
 
-    cdef dict sockets           # by descriptor
-    cdef public bint woken      # one of the other descriptors was readable; the owner clears it
-
     def __init__(self):
         self.sockets = {}
 
@@ -33,7 +30,7 @@ cdef class SocketSet(Poller):
                 return True
         return False
 
-    def read(self) -> list:
+    cpdef list read(self):
         """Returns (socket, parts) of at most RECEIVE_MAX messages per socket. Blocking: never."""
         cdef epoll_event events[EVENTS]
         cdef list messages = []

@@ -46,7 +46,7 @@ from kvnode.net.process_sockets import Router
 from kvnode.raft.codec import decode_message, encode_entries
 from kvnode.raft.errors import LogLostError
 from kvnode.raft.node import Node
-from kvnode.raft.types import APPEND, LEADER, PROPOSE, SNAPSHOT, ReadState, SoftState
+from kvnode.raft.types import APPEND, LEADER, PROPOSE, SNAPSHOT, ReadState, SoftState, data_bytes
 from kvnode.server.consensus.alarms import SpaceWatch
 from kvnode.server.consensus.applier_link import ApplierLink
 from kvnode.server.consensus.disk_monitor import DiskMonitor
@@ -266,7 +266,7 @@ class Consensus:
             for entry in message.entries:
                 self.proposals.add_forwarded(entry.data)
         elif message.type == APPEND and not self.disk.has_ample_space:
-            if self.disk.has_room_for(sum(len(entry.data) for entry in message.entries)):
+            if self.disk.has_room_for(data_bytes(message.entries)):
                 self.node.step(message)
                 self.take_readies()     # so that the next message sees the room that is left
         elif message.type != SNAPSHOT or self.snapshots.may_step(message):

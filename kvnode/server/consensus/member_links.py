@@ -66,7 +66,7 @@ class MemberLinks:
 
     def send(self, member: int, kind: int, payload: bytes, urgent: bool = False) -> bool:
         """Send a frame; return False if it is dropped. Small `urgent` frames overtake entries."""
-        return self.net is not None and self.net.send(member, kind, payload, urgent=urgent)
+        return self.net is not None and self.net.send(member, kind, payload, urgent)
 
     def send_message(self, member: int, payload: bytes, urgent: bool) -> bool:
         """Send an encoded Raft message, like `send`."""

@@ -63,7 +63,7 @@ STATE_BYTES = 1024                  # kept free after an entry for a few records
 _OVERHEAD_BYTES = HEADER_BYTES + 7  # of a record, at most: its header and its padding
 
 
-@dataclass(slots=True)
+@dataclass(eq=False, repr=False)
 class _Written:
     """A submitted buffer, its position, and the last index that it makes durable."""
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
 from typing import Any
 
 import pytest
@@ -60,7 +61,7 @@ def test_an_impossible_message_stores_commits_and_confirms_nothing(
     stored = vars(member.storage.copy())
     message = Message(kind, receiver, TWO if receiver == ONE else ONE, TERM, Index(2), TERM)
     with pytest.raises(MessageError, match=text):
-        member.node.step(message._replace(**fields))
+        member.node.step(replace(message, **fields))
     cluster.stabilize()
     assert vars(member.storage) == stored
     assert (cluster.greatest_applied, cluster.reads_answered) == (2, 0)

@@ -36,6 +36,7 @@ def test_a_forwarded_batch_that_would_stop_the_appliers_is_refused(batch: bytes)
     assert not proposals.waiting
 
 
+@pytest.mark.from_source
 def test_a_proposal_waits_for_a_busy_leader_but_not_for_a_full_disk() -> None:
     cluster, wal, proposals = Cluster(3, 1, uncommitted_bytes_max=10), Mock(), Proposals()
     node = cluster.elect(ONE)
@@ -49,6 +50,7 @@ def test_a_proposal_waits_for_a_busy_leader_but_not_for_a_full_disk() -> None:
     assert not proposals.waiting and node.log.last_index == index
 
 
+@pytest.mark.from_source
 def test_a_busy_follower_drops_proposals() -> None:
     cluster, proposals = Cluster(3, 1, uncommitted_bytes_max=10), Proposals()
     cluster.elect(ONE)
@@ -60,6 +62,7 @@ def test_a_busy_follower_drops_proposals() -> None:
 
 
 @pytest.mark.parametrize(("sender", "error"), [(ONE, LogLostError), (THREE, DecodeError)])
+@pytest.mark.from_source
 def test_only_the_leader_itself_can_fence_a_member_for_lost_entries(
     sender: MemberID, error: type[Exception]
 ) -> None:

@@ -1,0 +1,25 @@
+"""C types for peer_sockets.py."""
+
+cimport cython
+
+from kvnode._core.net.socket_set cimport SocketSet
+from kvnode._core.net.zmq_io cimport SocketIO
+
+cdef class _Peer:
+    cdef readonly SocketIO urgent, bulk, monitor
+    cdef readonly object urls, named, series, reached, lost_us
+    cdef public object rounds
+    cdef object _endpoints, _dialed, _open, _held, _held_bytes, _sockets
+
+cdef class PeerSockets(SocketSet):
+    cdef readonly SocketIO router
+    cdef readonly dict accepted, _peers, _headers
+    cdef readonly Py_ssize_t dropped
+    cdef readonly object cluster, member, incarnation, gone
+    cdef object _context, _urls, _newcomers, _missed_pings, _logged, _senders, _router
+    cdef object _endpoints, _library, _resolver, _answered, _answering
+
+    @cython.locals(peer=_Peer, queued=bint)
+    cpdef bint send(self, member, kind, payload, bint urgent=*)
+    @cython.locals(peer=_Peer, parts=list)
+    cpdef list receive(self)

@@ -1,0 +1,16 @@
+"""C types for heartbeats.py."""
+
+cimport cython
+
+from kvnode.raft cimport replication
+from kvnode.raft.progress cimport Progress
+from kvnode.raft.state cimport Raft
+from kvnode.raft.types cimport Message
+
+cdef str PROBE, REPLICATE, SNAPSHOT
+
+@cython.locals(progress=Progress)
+cdef on_heartbeat_response(Raft r, Message message)
+cdef _raise_match(Raft r, Message message, Progress progress)
+cdef on_heartbeat(Raft r, Message message)
+cdef on_snapshot(Raft r, Message message)

@@ -1,0 +1,23 @@
+"""C types for node.py."""
+
+from libc.stdint cimport uint64_t
+
+from kvnode.raft cimport heartbeats, reads, replication
+from kvnode.raft.ready cimport Ready
+from kvnode.raft.state cimport Raft
+from kvnode.raft.types cimport Message
+
+cdef object FOLLOWER, LEADER, maybe_take
+cdef frozenset _FROM_LEADER, _FROM_FOLLOWER, _VOTE_REQUESTS
+
+cdef class Node(Raft):
+    cpdef propose(self, data)
+    cdef _forward(self, data)
+    cdef _send_forwarded(self)
+    cpdef read_index(self, context)
+    cpdef step(self, Message message)
+    cdef bint _step_term(self, Message message)
+    cdef _step_leader(self, Message message)
+    cdef _step_follower(self, Message message)
+    cpdef Ready ready(self)
+    cpdef on_persisted(self, uint64_t number)

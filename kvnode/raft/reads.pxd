@@ -1,0 +1,22 @@
+"""C types for reads.py."""
+
+cimport cython
+
+from kvnode.raft.open_reads cimport Round
+from kvnode.raft.progress cimport Progress
+from kvnode.raft.state cimport Raft
+from kvnode.raft.types cimport Message
+
+cdef object LEADER
+
+cdef advance(Raft r)
+@cython.locals(progress=Progress)
+cpdef start_round(Raft r)
+@cython.locals(progress=Progress)
+cdef on_round_response(Raft r, Message message)
+@cython.locals(round_=Round)
+cpdef finish_rounds(Raft r)
+cdef _answer(Raft r, index, list contexts, list remote)
+cdef _forward(Raft r)
+cdef on_read_index(Raft r, Message message)
+cdef on_read_index_response(Raft r, Message message)

@@ -1,0 +1,19 @@
+"""C types for ready.py."""
+
+from libc.stdint cimport uint64_t
+
+from kvnode.raft.log cimport PendingWrite
+from kvnode.raft.state cimport Raft
+
+cdef class Ready:       # in the order of the dataclass
+    cdef readonly list entries
+    cdef readonly Py_ssize_t entry_bytes
+    cdef readonly object committed
+    cdef readonly list messages, messages_after_persist, read_states, snapshot_requests
+    cdef readonly object soft_state, hard_state, configuration, snapshot
+    cdef readonly bint needs_persist
+    cdef readonly uint64_t number
+
+cpdef Ready maybe_take(Raft r)
+cdef bint _may_have_work(Raft r)
+cdef _add_changed_state(Raft r, Ready ready)

@@ -1,0 +1,28 @@
+"""C types for state.py."""
+
+from libc.stdint cimport uint64_t
+
+from kvnode.raft.log cimport RaftLog
+from kvnode.raft.open_reads cimport Reads
+from kvnode.raft.types cimport Message
+
+cdef class Raft:
+    cdef readonly RaftLog log
+    cdef readonly Reads reads
+    cdef public uint64_t id, term, vote, leader, transferee, pending_configuration_index
+    cdef public Py_ssize_t election_elapsed, heartbeat_elapsed, random_election_ticks
+    cdef public bint sole, removed, withheld, leader_exited, muted
+    cdef public object config, configuration, role, quarantined, ignored_pre_vote
+    cdef readonly uint64_t durable_term, durable_vote, durable_commit
+    cdef readonly uint64_t configuration_index, term_first_index, now, ready_number
+    cdef readonly Py_ssize_t uncommitted_bytes, forwarding_bytes
+    cdef readonly dict progress, votes
+    cdef readonly list forwarding, messages, messages_after_persist, snapshot_requests
+    cdef uint64_t term_handed, vote_handed, commit_handed, leader_handed, configuration_handed
+    cdef object role_handed, snapshot_handed, uncommitted
+
+    cpdef send(self, Message message)
+    cpdef send_after_persist(self, Message message)
+    cdef on_leader_contact(self, uint64_t leader)
+    cpdef bint is_voter(self)
+    cpdef bint term_committed(self)

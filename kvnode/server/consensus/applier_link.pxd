@@ -1,0 +1,27 @@
+"""C types for applier_link.py."""
+
+cimport cython
+from libc.stdint cimport uint64_t
+
+cdef dict armed
+cdef object _FEED_HEAD, encode_entries
+
+cdef class ApplierLink:
+    cdef public object peer, pid, floor
+    cdef public bint quarantined, installing
+    cdef public Py_ssize_t backlog_max
+    cdef readonly uint64_t sent_index, sent_commit
+    cdef readonly list deferred
+    cdef uint64_t _sent_term
+    cdef Py_ssize_t _unapplied_bytes, _unapplied_max
+    cdef object _server, _loop, _unapplied
+
+    cpdef on_applied(self, uint64_t index)
+    cpdef bint can_feed(self)
+    cdef bint _has_space(self)
+    cpdef rewind(self, uint64_t first)
+    cpdef offer(self, list entries, bint small)
+    cdef _send_uncommitted(self, list entries)
+    @cython.locals(end=uint64_t, term=object)
+    cpdef feed(self, log, uint64_t committed)
+    cdef _send_feed(self, commit, term, entries)

@@ -1,0 +1,37 @@
+"""C types for entry_path.py."""
+
+cimport cython
+from libc.stdint cimport uint64_t
+
+from kvnode.raft.node cimport Node
+from kvnode.raft.ready cimport Ready
+from kvnode.raft.types cimport Message
+from kvnode.server.consensus.applier_link cimport ApplierLink
+from kvnode.server.consensus.proposals cimport Proposals
+from kvnode.storage.log.log cimport Log
+
+cdef dict armed
+cdef frozenset BULK
+cdef uint64_t SOLE
+cdef object APPLIED, COMMIT, encode_message, merge
+
+cdef class EntryPath:
+    cdef readonly list in_flight
+    cdef readonly uint64_t durable_number
+    cdef public Py_ssize_t small_bytes
+    cdef public object format
+    cdef Node _node
+    cdef Log _wal
+    cdef ApplierLink _applier
+    cdef set _unreachable
+    cdef bint _quick
+    cdef object _counters, _loop, _send_to, _wall_us
+
+    @cython.locals(batches=list)
+    cpdef list propose(self, Proposals proposals)
+    cpdef forward(self, Proposals proposals)
+    cdef handle(self, Ready ready)
+    cdef feed_applier(self)
+    @cython.locals(message=Message)
+    cdef send(self, list messages)
+    cdef write(self, Ready ready, bint small)

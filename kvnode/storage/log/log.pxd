@@ -1,0 +1,36 @@
+"""C types for log.py."""
+
+cimport cython
+from libc.stdint cimport uint64_t
+
+from kvnode._core.log.log_records cimport Encoder, EntryTable
+
+cdef uint64_t HEADER_BYTES, _OVERHEAD_BYTES
+
+cdef class _Written:    # in the order of the dataclass
+    cdef readonly uint64_t ticket
+    cdef readonly object segment
+    cdef readonly uint64_t offset
+    cdef readonly object chunk
+    cdef public uint64_t last
+
+cdef class Log:
+    cdef readonly EntryTable table
+    cdef readonly Encoder encoder
+    cdef readonly list segments
+    cdef readonly uint64_t durable_index, segment_bytes
+    cdef readonly bint closed
+    cdef readonly object spares, writer
+    cdef list _in_flight
+    cdef uint64_t _ticket, _done
+    cdef object _head_end, _term, _vote, _commit, _disk, _path, _folder, _state, _failed
+
+    cpdef append(self, entries)
+    cpdef uint64_t submit(self, bint here=*)
+    cpdef uint64_t completed(self)
+    @cython.locals(written=_Written)
+    cdef _collect(self)
+    cdef _check(self)
+    cpdef bint reserve_space(self, size)
+    cdef bint _fits(self, size)
+    cdef bint _reserve(self, list lengths)
