@@ -89,8 +89,16 @@ class Node(Raft):
         self.heartbeat_elapsed += 1
         if self.heartbeat_elapsed >= config.heartbeat_ticks and not self.muted:
             self.heartbeat_elapsed = 0
-            if self.progress:
-                reads.start_round(self)
+            self.send_heartbeats()
+
+    def send_heartbeats(self) -> None:
+        """Start a round that asks all members. Call it if `reads.narrow` stays set for too long."""
+        if self.progress and not self.muted:
+            reads.start_round(self, narrow=False)
+
+    def send_commit(self) -> None:
+        """Tell all followers the commit index. Call it if `commit_delayed` stays set too long."""
+        replication.send_commit(self)
 
     def mute(self, muted: bool) -> None:
         """Stop or resume a leader's heartbeats and APPENDs. The others replace a muted leader."""
@@ -322,6 +330,7 @@ class Node(Raft):
         elif kind == types.SNAPSHOT:
             heartbeats.on_snapshot(self, message)
         elif kind == types.READ_INDEX_RESPONSE:
+            election.learn_commit(self, message)
             reads.on_read_index_response(self, message)
         elif kind == types.TIMEOUT_NOW and self.promotable():
             election.campaign(self, transfer=True)

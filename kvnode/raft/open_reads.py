@@ -25,6 +25,9 @@ class Reads:
         self.remote: list[tuple[MemberID, int]] = []
         self.rounds: deque[Round] = deque()
         self.number = 0                               # of the latest round
+        self.confirmed = 0                            # the latest round that has had a quorum
+        self.quickest: list[MemberID] = []            # the followers in that quorum, if still valid
+        self.narrow = False                           # the latest round waits for only these
         self.next_batch = first_batch
         self.forwarded: dict[int, tuple[int, list[object]]] = {}   # batch: (tick sent, reads)
         self.answered: list[ReadState] = []
@@ -34,6 +37,8 @@ class Reads:
         for round_ in self.rounds:
             self.waiting.extend(round_.contexts)
         self.rounds.clear()
+        self.quickest = []
+        self.narrow = False
         self.remote.clear()
         for _, contexts in self.forwarded.values():
             self.waiting.extend(contexts)

@@ -34,6 +34,7 @@ class Progress:
         self.recent_active = True       # it has responded since the last quorum check, or is new
         self.silent_checks = 0          # quorum checks in a row without a response
         self.sent_commit = 0            # the last commit index sent to it
+        self.clients_wait = False       # according to its last acknowledgement
         self.known_commit = 0           # the commit index that it has reported
         self.acked_round = 0            # the newest read round that it has responded to
         self.check_after = 0            # the first tick at which to look for lost entries again
@@ -47,6 +48,10 @@ class Progress:
             len(self.window) >= self.window_messages_max
             or self.window_bytes >= self.window_bytes_max
         )
+
+    def lacks_commit(self, committed: int) -> bool:
+        """Return whether the follower could apply more if it were sent this commit index."""
+        return self.state == REPLICATE and self.sent_commit < min(self.match, committed)
 
     def _enter(self, state: str) -> None:
         self.state = state

@@ -6,10 +6,15 @@ A quorum of such responses proves that no write above the round's commit index h
 by then. A follower sends the leader one number for a whole batch of reads, and resends it until an
 index comes back.
 
+A round for reads is *narrow*: it asks only the followers that made up the last quorum. If one of
+them is silent, the caller soon starts a round that asks all members (`Node.send_heartbeats`), as
+every tick does. A quorum for that round also confirms the earlier ones.
+
 Invariants:
  D1 A round covers only reads that arrived before it started.
  D2 Batch numbers are never reused, so a late response can't match the wrong batch. After a restart
     they continue from a random value.
+ D3 Whom a round asks never affects safety: it always needs a quorum of the current voters.
  R7 (see `state`) is asserted when a round starts.
 """
 
@@ -26,21 +31,27 @@ def advance(r: Raft) -> None:
     """Answer the waiting reads, start a round for them, or forward them. Runs for each Ready."""
     reads = r.reads
     if r.role == LEADER:
-        if (reads.waiting or reads.remote) and r.term_committed() and not r.muted:
+        if (reads.waiting or reads.remote) and may_answer(r):
             if r.sole:
                 _answer(r, r.log.committed, reads.waiting, reads.remote)
                 reads.waiting = []
                 reads.remote = []
             else:
-                start_round(r)
+                start_round(r, narrow=bool(reads.quickest))
     elif r.leader != NO_MEMBER:
         _forward(r)
 
 
-def start_round(r: Raft) -> None:
+def may_answer(r: Raft) -> bool:
+    """Return whether this leader may take its commit index as a read index (R7)."""
+    return r.term_committed() and not r.muted
+
+
+def start_round(r: Raft, narrow: bool) -> None:
     """Send heartbeats with a new number and bind the waiting reads to it."""
     reads = r.reads
     reads.number += 1
+    reads.narrow = narrow
     if r.term_committed() and (reads.waiting or reads.remote):
         commit = r.log.committed
         assert r.log.term(commit) == r.term, "R7: no entry of this term is committed"
@@ -48,6 +59,8 @@ def start_round(r: Raft) -> None:
         reads.waiting = []
         reads.remote = []
     for member, progress in r.progress.items():
+        if narrow and member not in reads.quickest:
+            continue
         commit = Index(min(progress.match, r.log.committed))
         try:
             commit_term = r.log.term(commit)
@@ -74,12 +87,21 @@ def on_round_response(r: Raft, message: Message) -> None:
 def finish_rounds(r: Raft) -> None:
     """Answer the reads of every round that has a quorum of the current voters."""
     reads = r.reads
-    if not reads.rounds:
+    if reads.confirmed == reads.number:
         return
     reached = majority_value([
         reads.number if voter == r.id else r.progress[voter].acked_round
         for voter in r.configuration.voters
     ])
+    if reached <= reads.confirmed:
+        return
+    reads.confirmed = reached
+    reads.quickest = [
+        voter for voter in r.configuration.voters
+        if voter != r.id and r.progress[voter].acked_round >= reached
+    ]
+    if reached == reads.number:
+        reads.narrow = False
     while reads.rounds and reads.rounds[0].number <= reached:
         round_ = reads.rounds.popleft()
         _answer(r, round_.index, round_.contexts, round_.remote)
@@ -90,7 +112,10 @@ def _answer(
 ) -> None:
     r.reads.answered += [ReadState(context, index) for context in contexts]
     for member, number in remote:
-        r.send(Message(types.READ_INDEX_RESPONSE, member, r.id, r.term, index, context=number))
+        r.send(Message(
+            types.READ_INDEX_RESPONSE, member, r.id, r.term, index,
+            commit=index, context=number, commit_term=r.term,
+        ))
 
 
 def _forward(r: Raft) -> None:
@@ -102,14 +127,27 @@ def _forward(r: Raft) -> None:
     for number, (sent, contexts) in reads.forwarded.items():
         if sent < 0 or r.now - sent >= r.config.election_ticks:
             reads.forwarded[number] = (r.now, contexts)
-            r.send_to_leader(types.READ_INDEX, context=number)
+            r.send_to_leader(types.READ_INDEX, log_term=r.term, context=number)
 
 
 def on_read_index(r: Raft, message: Message) -> None:
-    """Queue a follower's batch of reads on the leader."""
+    """On the leader, answer a follower's batch of reads, or queue it for the next round."""
     batch = (message.sender, message.context)
-    if batch not in r.reads.remote and len(r.reads.remote) < r.config.reads_waiting_max:
+    if request_is_quorum(r, message) and may_answer(r):
+        _answer(r, r.log.committed, [], [batch])
+    elif batch not in r.reads.remote and len(r.reads.remote) < r.config.reads_waiting_max:
         r.reads.remote.append(batch)
+
+
+def request_is_quorum(r: Raft, request: Message) -> bool:
+    """Return whether a READ_INDEX proves as much as a round would, for its own batch only.
+
+    The follower sent it after the reads had arrived, and the leader receives it later still. If
+    both were in this term then, and are a majority, no newer leader preceded the reads.
+    """
+    voters = r.configuration.voters
+    are_majority = len(voters) <= 3 and r.id in voters and request.sender in voters
+    return are_majority and request.log_term == r.term
 
 
 def on_read_index_response(r: Raft, message: Message) -> None:

@@ -23,6 +23,7 @@ from kvnode.raft.state import Raft
 from kvnode.raft.types import (
     APPEND,
     APPEND_RESPONSE,
+    CONTEXT_CLIENTS_WAIT,
     CONTEXT_COMMIT,
     ENTRY_NORMAL,
     LEADER,
@@ -52,11 +53,13 @@ def append(r: Raft, data: bytes) -> tuple[Index, Term]:
 def replicate(r: Raft) -> bool:
     """Send every follower the entries it lacks, as far as its window allows.
 
-    A new commit index travels with those entries. It gets an APPEND of its own only if it covers
-    the whole log, because otherwise a higher one is about to follow.
+    A new commit index travels with those entries. It gets an APPEND of its own only if the
+    follower's clients wait, and if it covers the whole log, because otherwise a higher one is about
+    to follow. In the other cases it is delayed until the next entry or `send_commit`.
     Return whether all followers are in the state REPLICATE.
     """
     last, committed, steady = r.log.last_index, r.log.committed, True
+    r.commit_delayed = False
     for member, progress in r.progress.items():
         if progress.state != REPLICATE:
             steady = False
@@ -65,10 +68,20 @@ def replicate(r: Raft) -> bool:
         while not progress.paused and (progress.next <= last or progress.state == PROBE):
             if not send_append(r, member, progress):
                 break
-        if committed == last and progress.sent_commit < progress.match \
-                and progress.state == REPLICATE:
-            send_append(r, member, progress, CONTEXT_COMMIT)
+        if progress.lacks_commit(committed):
+            if progress.clients_wait and committed == last:
+                send_append(r, member, progress, CONTEXT_COMMIT)
+            else:
+                r.commit_delayed = True
     return steady
+
+
+def send_commit(r: Raft) -> None:
+    """Send the commit index to the followers that lack it."""
+    r.commit_delayed = False
+    for member, progress in r.progress.items():
+        if progress.lacks_commit(r.log.committed) and not r.muted:
+            send_append(r, member, progress, CONTEXT_COMMIT)
 
 
 def send_append(r: Raft, member: MemberID, progress: Progress, context: int = 0) -> bool:
@@ -123,7 +136,7 @@ def on_append(r: Raft, message: Message) -> None:
     """Append the entries, and acknowledge them once they are durable (R5).
 
     A CONTEXT_COMMIT message gets a response only if it does not match the log. With single writes
-    there is one such message per entry, so responses would double the leader's work.
+    there can be one such message per entry, so responses would double the leader's work.
     """
     if r.withheld:
         return
@@ -146,7 +159,10 @@ def on_append(r: Raft, message: Message) -> None:
 
 def acknowledge(r: Raft, leader: MemberID, index: Index) -> None:
     """Acknowledge the entries up to `index` as soon as they are durable."""
-    response = Message(APPEND_RESPONSE, leader, r.id, r.term, index, commit=r.durable_commit)
+    response = Message(
+        APPEND_RESPONSE, leader, r.id, r.term, index,
+        commit=r.durable_commit, context=CONTEXT_CLIENTS_WAIT if r.clients_wait else 0,
+    )
     if index <= r.log.persisted:
         r.send(response)
     else:
@@ -168,6 +184,7 @@ def on_append_response(r: Raft, message: Message) -> None:
         return
     if index > log.last_index:
         raise MessageError(f"P3: {member} acknowledged {index}, never sent")
+    progress.clients_wait = message.context == CONTEXT_CLIENTS_WAIT
     advanced = progress.maybe_update(index)
     if not advanced and not (progress.state == PROBE and progress.match == index):
         return

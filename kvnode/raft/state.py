@@ -41,6 +41,7 @@ class Raft:
 
     # Without slots, an object with this many attributes makes every access slower.
     __slots__ = (
+        "clients_wait", "commit_delayed",
         "commit_handed", "config", "configuration", "configuration_handed", "configuration_index",
         "durable_commit", "durable_term", "durable_vote", "election_elapsed", "forwarding",
         "forwarding_bytes", "heartbeat_elapsed", "id", "ignored_pre_vote", "leader",
@@ -69,6 +70,7 @@ class Raft:
         self.reads = Reads(config.random.getrandbits(62))
         self.role = FOLLOWER
         self.leader = NO_MEMBER
+        self.clients_wait = True                      # for commits; the caller keeps it current
 
         # Members.
         self.configuration = config.configuration
@@ -93,6 +95,7 @@ class Raft:
         self.uncommitted_bytes = 0
         self.transferee = NO_MEMBER
         self.muted = False                            # see `Node.mute`
+        self.commit_delayed = False                   # see `Node.send_commit`
 
         # For the next Ready.
         self.forwarding: list[bytes] = []             # proposals for the leader
@@ -144,6 +147,7 @@ class Raft:
         self.draw_election_ticks()
         self.votes = {}
         self.progress = {}
+        self.commit_delayed = False
         self.transferee = NO_MEMBER
         self.pending_configuration_index = Index(0)
         self.uncommitted.clear()
@@ -208,6 +212,7 @@ class Raft:
         self.configuration = configuration
         self.configuration_index = index
         self.sole = configuration.voters == (self.id,)
+        self.reads.quickest = []
 
     def is_voter(self) -> bool:
         return self.id in self.configuration.voters

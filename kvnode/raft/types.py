@@ -38,6 +38,8 @@ MESSAGE_TYPES: Final = frozenset(range(APPEND, TRANSFER_LEADER + 1))
 CONTEXT_TRANSFER: Final = 1
 # `Message.context` of an APPEND that only carries the commit index and needs no acknowledgement.
 CONTEXT_COMMIT: Final = 2
+# `Message.context` of an APPEND_RESPONSE whose sender wants to learn of the commit at once.
+CONTEXT_CLIENTS_WAIT: Final = 3
 
 
 class Role(IntEnum):
@@ -133,8 +135,9 @@ class Message(NamedTuple):
     TIMEOUT_NOW          the receiver campaigns at once, without pre-vote (CONTEXT_TRANSFER)
     SNAPSHOT             snapshot; delivered only after its bytes have been received and verified
     PROPOSE              entries, without index and term; term is 0
-    READ_INDEX           context: the sender's batch number; term is 0
-    READ_INDEX_RESPONSE  index: the read index; context: the batch number
+    READ_INDEX           context: the sender's batch number; log_term: its term; term is 0
+    READ_INDEX_RESPONSE  index: the read index; context: the batch number; commit, commit_term: the
+                         entry at the read index
     TRANSFER_LEADER      context: the member that should lead; term is 0
     """
 

@@ -17,9 +17,15 @@ cdef extern from *:
     """
     #define kv_counter_load(p) __atomic_load_n(p, __ATOMIC_SEQ_CST)
     #define kv_counter_store(p, v) __atomic_store_n(p, v, __ATOMIC_SEQ_CST)
+    #define kv_counter_or(p, v) __atomic_fetch_or(p, v, __ATOMIC_SEQ_CST)
+    #define kv_counter_and(p, v) __atomic_fetch_and(p, v, __ATOMIC_SEQ_CST)
+    #define kv_counter_fence() __atomic_thread_fence(__ATOMIC_SEQ_CST)
     """
     uint64_t kv_counter_load(uint64_t *p) noexcept nogil
     void kv_counter_store(uint64_t *p, uint64_t v) noexcept nogil
+    void kv_counter_or(uint64_t *p, uint64_t v) noexcept nogil
+    void kv_counter_and(uint64_t *p, uint64_t v) noexcept nogil
+    void kv_counter_fence() noexcept nogil
 
 SOLE = 1 << 63
 
@@ -29,6 +35,7 @@ APPLIER_LIVENESS = COUNTER_APPLIER_LIVENESS
 TERM = COUNTER_TERM
 GENERATION = COUNTER_GENERATION
 DAMAGE = COUNTER_DAMAGE
+WAITING = COUNTER_WAITING
 READING = COUNTER_READING
 GATEWAY_LIVENESS = COUNTER_GATEWAY_LIVENESS
 LEASES = COUNTER_LEASES
@@ -81,3 +88,12 @@ cdef class SharedCounters:
         """Stores `value` (0 to 2**64 - 1) in `slot`."""
         assert 0 <= slot < COUNTER_COUNT
         kv_counter_store(self.slots + slot, <uint64_t> value)
+
+    def set_bit(self, int slot, int bit, bint value) -> None:
+        """Changes one bit (0 to 63) of `slot`. No later load, of any memory, can overtake this."""
+        assert 0 <= slot < COUNTER_COUNT and 0 <= bit < 64
+        if value:
+            kv_counter_or(self.slots + slot, <uint64_t> 1 << bit)
+        else:
+            kv_counter_and(self.slots + slot, ~(<uint64_t> 1 << bit))
+        kv_counter_fence()

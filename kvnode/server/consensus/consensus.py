@@ -23,7 +23,7 @@ from math import ceil
 from typing import cast
 
 from kvnode._core.shared import metrics
-from kvnode._core.shared.counters import COMMIT, TERM, SharedCounters
+from kvnode._core.shared.counters import COMMIT, TERM, WAITING, SharedCounters
 from kvnode.base.codes import Code
 from kvnode.base.errors import REPLACE_MEMBER, CallerError, DecodeError, DiskError
 from kvnode.base.ids import Index
@@ -49,6 +49,7 @@ from kvnode.raft.node import Node
 from kvnode.raft.types import APPEND, LEADER, PROPOSE, SNAPSHOT, ReadState, SoftState
 from kvnode.server.consensus.alarms import SpaceWatch
 from kvnode.server.consensus.applier_link import ApplierLink
+from kvnode.server.consensus.delay import Delay
 from kvnode.server.consensus.disk_monitor import DiskMonitor
 from kvnode.server.consensus.entry_path import EntryPath
 from kvnode.server.consensus.handover import Handover
@@ -75,6 +76,8 @@ FETCH_BYTES = MIB // 8
 TICK_MS_MAX = 100       # the helpers' constants of time rely on this, whatever the flags say
 SPARES_SECONDS = 1.0
 ABSENT_SECONDS = 5.0
+COMMIT_DELAY_SECONDS = 0.008    # below 10 ms even if the loop rounds it up
+NARROW_ROUND_SECONDS = 0.003    # longer than a follower's blocking sync (`entry_path.QUICK_US`)
 
 
 class Consensus:
@@ -123,6 +126,8 @@ class Consensus:
         )
         loop.add_source(server, self.receive)
         loop.add(wal.fileno(), self.entries.on_log)
+        self.commit_delay = Delay(loop, COMMIT_DELAY_SECONDS)
+        self.round_delay = Delay(loop, NARROW_ROUND_SECONDS)
         self.ticks = 0
         self.ticks_per_heartbeat = ceil(config.heartbeat_interval / TICK_MS_MAX)
         loop.every(config.heartbeat_interval / self.ticks_per_heartbeat / 1000, self.on_tick)
@@ -262,6 +267,7 @@ class Consensus:
         message = decode_message(frame.payload)
         if message.sender != frame.sender:
             raise DecodeError(f"it sent a message as member {message.sender:x}")
+        self.node.clients_wait = self.counters.get(WAITING) != 0
         if message.type == PROPOSE and self.node.role == LEADER:
             for entry in message.entries:
                 self.proposals.add_forwarded(entry.data)
@@ -293,6 +299,12 @@ class Consensus:
             elif not entries.in_flight or proposals.size >= GROUP_COMMIT_BYTES:
                 self.propose()
         self.take_readies()
+        if self.commit_delay.is_over(node.commit_delayed):
+            node.send_commit()
+            self.take_readies()
+        if self.round_delay.is_over(node.reads.narrow):
+            node.send_heartbeats()
+            self.take_readies()
         if self.snapshots.installing is not None:
             self.snapshots.on_durable(entries.durable_number)
         if self.snapshots.claimed:

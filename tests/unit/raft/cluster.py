@@ -285,8 +285,19 @@ class Cluster:
                 self.deliver(message)
             self.check()
             if not busy and not messages:
-                return
+                delayed = [self.end_delays(one) for one in self.members.values() if one.up]
+                if not any(delayed):
+                    return
         raise SafetyError("the cluster did not become idle")
+
+    def end_delays(self, member: Member) -> bool:
+        """Lets a few milliseconds pass, and returns whether the member has messages to send."""
+        node = member.node
+        if node.commit_delayed:
+            node.send_commit()
+        if node.reads.narrow:
+            node.send_heartbeats()
+        return bool(node.messages)
 
     def leader(self) -> Member | None:
         """Returns the leader with the highest term, if there is one."""

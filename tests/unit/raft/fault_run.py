@@ -60,6 +60,9 @@ class FaultRun:
         elif dice < 0.45:
             for _ in range(random.randrange(1, 6)):
                 self.deliver()
+        elif dice < 0.47:
+            member.node.clients_wait = not member.node.clients_wait
+            cluster.end_delays(member)
         elif dice < 0.80:
             cluster.take_ready(member)
             if member.writing and random.random() < (0.5 if self.storm else 0.8):

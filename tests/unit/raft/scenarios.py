@@ -72,6 +72,42 @@ SCENARIOS: dict[str, str] = {
         copy 2->3 append / deliver 2->3 heartbeat / ready 3 / deliver 2->3 append 1 / ready 3
         persist 3 2 / deliver 2->3 append / ready 3
     """,
+    "an unused follower learns of a commit without a tick": """
+        cluster 3
+        settle
+        campaign 1 / settle / unused 3
+        propose 1 a / settle / expect-idle
+    """,
+    "a read needs no tick if the quickest follower dies": """
+        cluster 3
+        settle
+        campaign 1 / settle / tick 1 / settle
+        crash 2 / read 1 r / settle / expect-idle
+    """,
+    # In the remaining ones, member 1 does not know that a newer leader has committed a write.
+    "a former voter confirms no read": """
+        cluster 4 pre_vote=False check_quorum=False
+        settle
+        campaign 1 / settle / tick 1 / settle / change 1 ~2 / settle
+        cut 1 3 / cut 1 4 / cut 2 3 / cut 2 4 / campaign 3 / settle / propose 3 a / settle
+        read 1 r1 / settle / read 2 r2 / settle
+    """,
+    "two of five voters confirm no read": """
+        cluster 5 pre_vote=False check_quorum=False
+        settle
+        campaign 1 / settle
+        cut 1 3 / cut 1 4 / cut 1 5 / cut 2 3 / cut 2 4 / cut 2 5
+        campaign 3 / settle / propose 3 a / settle
+        read 2 r / settle
+    """,
+    "a follower's request confirms only its own reads": """
+        cluster 3 pre_vote=False check_quorum=False
+        settle
+        campaign 1 / settle / read 2 early / ready 2
+        campaign 3 / settle-one 3 / deliver 3->2 / settle-one 2 / deliver 2->3 / settle-one 3
+        deliver 3->2 / settle-one 2 / deliver 2->3 / settle-one 3
+        read 1 late / deliver 2->1 / ready 1
+    """,
 }
 
 

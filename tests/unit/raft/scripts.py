@@ -26,12 +26,15 @@ crash 1 [count], restart 1     crash after `count` pending writes complete, or r
 compact 1 index                delete the entries up to an index
 lose 1 index                   delete the entries after an index, as disk damage would
 image 1, old 1                 save an image of the disk, or restore it before a restart
+unused 2                       no client of this member waits for commits any more
+pause 1                        let the few milliseconds pass for which a leader delays messages
 mute 1, unmute 1               stop or resume heartbeats
 withhold 3, trust 3            enter or leave quarantine
 offer 1 3                      make member 1 offer a snapshot to 3
 gone 1 2                       notify member 1 that the process of 2 has exited
 reached 1 2 3                  notify member 1, after its start, that it can reach 2 and 3
 unreachable 1 2                notify member 1 that messages to 2 were lost
+expect-idle                    fail if a read waits, or a running member has applied less
 status [1], log 1              print the members' state, or a log
 ```
 """
@@ -333,6 +336,17 @@ class Script(Cluster):
     def do_old(self, member: str) -> None:
         one = self.of(member)
         one.storage, one.checkpoint = self.images[one.id]
+
+    def do_unused(self, member: str) -> None:
+        self.of(member).node.clients_wait = False
+
+    def do_pause(self, member: str) -> None:
+        self.end_delays(self.of(member))
+
+    def do_expect_idle(self) -> None:
+        assert not self.reads, f"the reads {list(self.reads)} still wait"
+        applied = {member.applied for member in self.members.values() if member.up}
+        assert len(applied) == 1, f"the members have applied {applied}"
 
     def do_mute(self, member: str) -> None:
         self.of(member).node.mute(True)

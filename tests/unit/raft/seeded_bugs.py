@@ -151,9 +151,9 @@ def own_write_counted_before_the_sync(patch: Patch) -> None:
 def read_uses_an_older_round(patch: Patch) -> None:
     original = reads.start_round
 
-    def start_round(r: Raft) -> None:
+    def start_round(r: Raft, narrow: bool) -> None:
         r.reads.number -= 1 if r.reads.number > 1 and r.reads.waiting else 0
-        original(r)
+        original(r, narrow)
 
     patch.setattr(reads, "start_round", start_round)
 
@@ -192,6 +192,53 @@ def heartbeat_commits_by_index_alone(patch: Patch) -> None:
     patch.setattr(heartbeats, "on_heartbeat", on_heartbeat)
 
 
+def delayed_commit_never_sent(patch: Patch) -> None:
+    patch.setattr(replication, "send_commit", lambda r: None)
+
+
+def narrow_round_never_widened(patch: Patch) -> None:
+    original = reads.start_round
+
+    def start_round(r: Raft, narrow: bool) -> None:
+        original(r, narrow)
+        r.reads.narrow = False
+
+    patch.setattr(reads, "start_round", start_round)
+
+
+def round_counts_a_former_voter(patch: Patch) -> None:
+    original = reads.finish_rounds
+
+    def finish_rounds(r: Raft) -> None:
+        current = r.configuration
+        r.configuration = current._replace(voters=current.members()[:len(current.voters)])
+        original(r)
+        r.configuration = current
+
+    patch.setattr(reads, "finish_rounds", finish_rounds)
+
+
+def request_of_a_former_voter_confirms(patch: Patch) -> None:
+    patch.setattr(reads, "request_is_quorum", lambda r, request: len(r.configuration.voters) <= 3)
+
+
+def request_confirms_among_five_voters(patch: Patch) -> None:
+    patch.setattr(
+        reads, "request_is_quorum", lambda r, request: request.sender in r.configuration.voters)
+
+
+def request_confirms_other_reads(patch: Patch) -> None:
+    original = reads.on_read_index
+
+    def on_read_index(r: Raft, message: Message) -> None:
+        original(r, message)
+        if reads.request_is_quorum(r, message) and reads.may_answer(r):
+            reads._answer(r, r.log.committed, r.reads.waiting, [])
+            r.reads.waiting = []
+
+    patch.setattr(reads, "on_read_index", on_read_index)
+
+
 BUGS: list[Callable[[Patch], None]] = [
     vote_not_persisted,
     term_not_persisted,
@@ -211,4 +258,10 @@ BUGS: list[Callable[[Patch], None]] = [
     two_changes_in_flight,
     lost_append_never_sent_again,
     heartbeat_commits_by_index_alone,
+    delayed_commit_never_sent,
+    narrow_round_never_widened,
+    round_counts_a_former_voter,
+    request_of_a_former_voter_confirms,
+    request_confirms_among_five_voters,
+    request_confirms_other_reads,
 ]
