@@ -113,7 +113,7 @@ QUARANTINED = 1
 _VERSION = re.compile(r"[0-9]{1,9}\.[0-9]{1,9}\.0")
 
 
-class Hello(Payload, layout="BIQQQB"):
+class Hello(Payload, layout="BIQQQBB"):
     """The first frame in both directions."""
 
     role: int           # Role
@@ -122,6 +122,7 @@ class Hello(Payload, layout="BIQQQB"):
     applied_index: int = 0
     applied_term: int = 0
     flags: int = 0      # QUARANTINED
+    number: int = 0     # of a gateway
 
     def check(self) -> None:
         if self.role not in list(Role):

@@ -225,14 +225,14 @@ def no_pre_vote_check(patch: Patch) -> None:
 def read_joins_an_older_round(patch: Patch) -> None:
     original = reads.start_round
 
-    def start_round(r: Raft) -> None:
+    def start_round(r: Raft, narrow: bool) -> None:
         waiting = r.reads
         if waiting.rounds and (waiting.waiting or waiting.remote):
             waiting.rounds[-1].contexts += waiting.waiting
             waiting.rounds[-1].remote += waiting.remote
             waiting.waiting, waiting.remote = [], []
             return
-        original(r)
+        original(r, narrow)
 
     patch.setattr(reads, "start_round", start_round)
 

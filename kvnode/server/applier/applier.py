@@ -17,6 +17,8 @@ Invariants:
      are either in the snapshot or were never committed, so they are discarded.
   6. Gateways learn of a new generation before they receive any result from it.
   7. A batch's lease changes are sent, and noted in shared memory, before its results.
+  8. WAITING is read after a batch is committed and APPLIED is stored, so no wake-up is lost
+     (server/gateway/gateway).
 """
 
 from __future__ import annotations
@@ -25,7 +27,6 @@ import logging
 import os
 import signal
 import sys
-from collections.abc import Collection
 from contextlib import suppress
 from dataclasses import astuple, replace
 from functools import partial
@@ -39,6 +40,7 @@ from kvnode._core.shared.counters import (
     LOG_SHORTAGE,
     SHORTAGE,
     STORED_MAX,
+    WAITING,
 )
 from kvnode._core.shared.request_meters import count_applied
 from kvnode._core.storage.store_txn import TREE_META
@@ -78,6 +80,7 @@ IDLE_SECONDS = 1.0
 BATCH_BYTES_MAX = 8 * MIB
 BATCH_PART = 16             # of the memory for tables, so that a batch normally fits
 SPACE_POLL_SECONDS = 0.2
+ALL_GATEWAYS = (1 << 64) - 1
 
 
 class Applier:
@@ -99,6 +102,7 @@ class Applier:
         self.report_scheduled = False
         self.unreported_bytes = 0
         self.gateways: dict[int, Peer] = {}     # by incarnation
+        self.gateway_bits: dict[Peer, int] = {}     # in WAITING
         self.server = outside.listen()
         loop.add_source(self.server, self.on_gateways)
         self.consensus = ConsensusLink(loop, outside.connect, self.on_connect, self.on_consensus)
@@ -254,14 +258,15 @@ class Applier:
         self.counters.set(APPLIED, self.state.machine.applied_index)
         if members_changed:
             self.send_members()
-        notified = set()
+        notified = 0
         for incarnation, payload in results:
             if peer := self.gateways.get(incarnation):
-                notified.add(incarnation)
+                notified |= self.gateway_bits[peer]
                 if not hit("result"):
                     self.server.send(peer, Frame.RESULTS, payload)
         hit("results")
-        self.after_commit(size, notified)
+        self.wake_gateways(self.counters.get(WAITING) & ~notified)
+        self.after_commit(size)
         if self.pending.due:
             self.loop.turn_within(0)
 
@@ -274,15 +279,13 @@ class Applier:
                 self.rehearsal = None
         self.loop.turn_within(SPACE_POLL_SECONDS)
 
-    def after_commit(self, size: int, notified: Collection[int]) -> None:
-        """Follows up on a commit of `size` bytes. The gateways in `notified` already know of it."""
+    def after_commit(self, size: int) -> None:
+        """Follows up on a commit of `size` bytes."""
         if self.state.machine.compact_revision != self.compact_revision:
             self.compact_revision = self.state.machine.compact_revision
             self.loop.want_idle()
         if size < SMALL_BYTES:
             self.freeing.small_write_at = self.loop.now
-        if len(notified) < len(self.gateways):
-            self.send_head(notified)
         self.defrag.charge(size)
         self.unreported_bytes += size
         if self.unreported_bytes > REPORT_BYTES:
@@ -321,8 +324,11 @@ class Applier:
         for peer, kind, payload in self.server.receive():
             if kind == GONE:
                 self.gateways = {i: p for i, p in self.gateways.items() if p is not peer}
+                self.gateway_bits.pop(peer, None)
             elif kind == Frame.HELLO:
-                self.gateways[frames.Hello.decode(payload).incarnation] = peer
+                hello = Hello.decode(payload)
+                self.gateways[hello.incarnation] = peer
+                self.gateway_bits[peer] = 1 << hello.number
                 self.server.send(peer, Frame.HEAD, self._head())
             elif kind == Frame.DEFRAG:
                 token = frames.Defrag.decode(payload).token
@@ -337,17 +343,16 @@ class Applier:
         return frames.Head(
             machine.applied_index, machine.revision, compacted, self.opened.generation).encode()
 
-    def send_head(self, notified: Collection[int] = ()) -> None:
-        """Sends the database's position to all gateways except those in `notified`."""
-        head = self._head()
-        for incarnation, peer in self.gateways.items():
-            if incarnation not in notified:
-                self.server.send(peer, Frame.HEAD, head)
+    def wake_gateways(self, bits: int) -> None:
+        """Sends the database's position to the gateways that have one of these bits."""
+        for peer, bit in self.gateway_bits.items():
+            if bits & bit:
+                self.server.send(peer, Frame.HEAD, self._head())
 
     def announce(self) -> None:
         """Notifies consensus and the gateways that the database has changed without a new entry."""
         self.send_applied()
-        self.send_head()
+        self.wake_gateways(ALL_GATEWAYS)
 
     # --- generations ----------------------------------------------------------------------------
 

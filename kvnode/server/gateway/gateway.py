@@ -12,6 +12,9 @@ Invariants:
   1. An incarnation's session is registered before the first write of a client is accepted.
   2. Responses are sent at the end of each turn, after the watch events that precede them.
   3. No client is read while the proposer is overloaded.
+  4. The gateway's bit in WAITING is set before a turn proposes or reads anything, and stays set
+     while a client waits. The applier looks at it after each commit. So the turn's snapshot has
+     that commit, or a HEAD frame follows.
 """
 
 from __future__ import annotations
@@ -33,7 +36,7 @@ from kvnode._core.gateway.proposer import Proposer
 from kvnode._core.gateway.read_queue import ReadQueue
 from kvnode._core.gateway.responses import OwnResponses, ResponseWriter, ResponseWriters
 from kvnode._core.shared import connection_errors
-from kvnode._core.shared.counters import QUARANTINE, READING, SharedCounters
+from kvnode._core.shared.counters import QUARANTINE, READING, WAITING, SharedCounters
 from kvnode.base.clock import random_u64
 from kvnode.base.codes import Code, Kind
 from kvnode.base.failpoint import armed, hit
@@ -84,6 +87,7 @@ class Gateway:
     applier_ready = False   # the current applier has sent its first HEAD
     leader_known = False    # the current consensus has sent its first LEADER
     last_leader = Leader(0, 0)
+    waiting = False         # its bit in WAITING
     will_flush = False      # a turn is running and has not flushed HTTP/2 yet
 
     def __init__(self, start: Start, loop: asyncio.AbstractEventLoop) -> None:
@@ -95,7 +99,7 @@ class Gateway:
         self.turns = turns = Turns(loop, self.turn)
         self.cluster = cluster = Cluster(start, counters)
 
-        hello = Hello(Role.GATEWAY, os.getpid(), self.incarnation).encode()
+        hello = Hello(Role.GATEWAY, os.getpid(), self.incarnation, number=start.number).encode()
         self.consensus = consensus = ReconnectingLink(
             loop, start.layout.consensus_socket, hello,
             self.on_consensus, self.on_consensus_up, self.on_consensus_down, turns.now,
@@ -284,6 +288,9 @@ class Gateway:
         """
         view, requests, proposer = self.view, self.requests, self.proposer
         self.will_flush = True
+        if not self.waiting:
+            self.set_waiting(True)
+            self.on_database_changed()      # it may have, without a HEAD frame
         while events := self.native.conns.take_events():
             self.admin.on_events(events)
         if self.admin.waiting and self.admin.turn():
@@ -299,6 +306,8 @@ class Gateway:
             self.serve_from_database()
         if requests.pending and requests.deliver():
             self.turns.soon()
+        if not self.has_waiting_clients():
+            self.set_waiting(False)
         blocked = self.writers.flush()
         self.will_flush = False
         self.http2.flush()
@@ -312,6 +321,18 @@ class Gateway:
             self.turns.later(BLOCKED_SECONDS)
         if armed:
             hit("flushed")
+
+    def has_waiting_clients(self) -> bool:
+        """Return whether the next commit may let this gateway send something."""
+        return bool(
+            self.proposals.open or self.reads.reads_waiting or not self.watching.watches.idle
+            or self.keep_alives.calls.open_count or len(self.compactions)
+        )
+
+    def set_waiting(self, waiting: bool) -> None:
+        """Tell the applier, and through consensus the leader, whether commits are urgent here."""
+        self.waiting = waiting
+        self.counters.set_bit(WAITING, self.start.number, waiting)
 
     def serve_from_database(self) -> None:
         """Do the part of a turn that needs a snapshot of the database."""
