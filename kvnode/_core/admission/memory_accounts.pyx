@@ -42,6 +42,7 @@ cdef enum:
     ALLOWANCE_BYTES = 2097152    # response bytes per client and turn
     MODEST_BYTES = 65536         # a client that holds no more is served even without free memory
     MEASURE_NS = 2000000
+    QUIET_PART = 32              # of the memory; while clients hold less, it is measured rarely
     ADMIT_MAX = 16               # paused connections that a tick resumes after congestion
 
 cdef Waiting EMPTY
@@ -104,7 +105,11 @@ cdef class MemoryAccounts:
         return self.overloaded or self.crowded(3)
 
     cpdef int check(self) except -1:
-        if self.measure is not None and meter_now_ns() - self.measured_ns > MEASURE_NS:
+        cdef uint64_t pause_ns = MEASURE_NS
+        if not (self.overloaded or self.crowded(QUIET_PART)):
+            # Clients can fill about one byte per nanosecond.
+            pause_ns = max(pause_ns, <uint64_t> (self.all_max // QUIET_PART))
+        if self.measure is not None and meter_now_ns() - self.measured_ns > pause_ns:
             self.measure()
             self.measured_ns = meter_now_ns()
         return 0

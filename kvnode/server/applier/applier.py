@@ -74,8 +74,10 @@ from kvnode.storage.store import is_damage
 log = logging.getLogger("applier")
 
 SMALL_BYTES = 16 * 1024
-REPORT_SECONDS = 0.02       # APPLIED is sent this long after a commit, or after REPORT_BYTES
+REPORT_SECONDS = 0.25       # APPLIED is sent this long after a commit, or after REPORT_BYTES
 REPORT_BYTES = 16 * MIB
+NEAR_QUOTA_BYTES = 16 * REPORT_BYTES    # with less room, the next report may raise the alarm
+NEAR_QUOTA_REPORT_SECONDS = 0.02
 IDLE_SECONDS = 1.0
 BATCH_BYTES_MAX = 8 * MIB
 BATCH_PART = 16             # of the memory for tables, so that a batch normally fits
@@ -292,7 +294,9 @@ class Applier:
             self.send_applied()
         elif not self.report_scheduled:
             self.report_scheduled = True
-            self.loop.after(REPORT_SECONDS, self.send_applied)
+            is_near = self.config.quota_backend_bytes > 0 and self.room_bytes() < NEAR_QUOTA_BYTES
+            seconds = NEAR_QUOTA_REPORT_SECONDS if is_near else REPORT_SECONDS
+            self.loop.after(seconds, self.send_applied)
 
     def poll_flush(self) -> None:
         """Starts a flush that is due, or reports one that has finished."""

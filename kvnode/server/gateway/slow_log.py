@@ -9,7 +9,7 @@
     reading      only reads: finding and sending the keys
 
 No request carries timestamps through the other processes. Instead, `Stages` looks at the commit
-index and the applied index while requests are open. That is exact to about a tenth of the limit.
+index and the applied index while requests are open. That is exact to about a third of the limit.
 
 Invariants:
   1. A line never has a value. Keys and names are escaped and cut.
@@ -40,7 +40,7 @@ from kvnode.proto import rpc_pb2 as rpcpb
 log = logging.getLogger("gateway")
 
 LINES_MAX = 64
-SAMPLES = 20                # within --warning-unary-request-duration
+SAMPLES = 6                 # within --warning-unary-request-duration
 SAMPLE_US_MIN, SAMPLE_US_MAX = 2000, 100_000
 SPANS_MAX = 1024
 
