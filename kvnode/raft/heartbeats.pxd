@@ -10,7 +10,7 @@ from kvnode.raft.types cimport Message
 cdef str PROBE, REPLICATE, SNAPSHOT
 
 @cython.locals(progress=Progress)
-cdef on_heartbeat_response(Raft r, Message message)
+cpdef on_heartbeat_response(Raft r, Message message)
 cdef _raise_match(Raft r, Message message, Progress progress)
-cdef on_heartbeat(Raft r, Message message)
-cdef on_snapshot(Raft r, Message message)
+cpdef on_heartbeat(Raft r, Message message)
+cpdef on_snapshot(Raft r, Message message)

@@ -13,7 +13,7 @@ from kvnode.raft import replication
 from kvnode.raft.errors import LogLostError, MessageError
 from kvnode.raft.progress import PROBE, REPLICATE, SNAPSHOT, Progress
 from kvnode.raft.state import Raft
-from kvnode.raft.types import APPEND_RESPONSE, HEARTBEAT_RESPONSE, Message
+from kvnode.raft.types import APPEND_RESPONSE, HEARTBEAT_RESPONSE, NUMBER_MAX, Message
 
 # The leader's side.
 
@@ -75,7 +75,7 @@ def on_heartbeat(r: Raft, message: Message) -> None:
 def on_snapshot(r: Raft, message: Message) -> None:
     """Install a snapshot, unless the log already covers it."""
     snapshot = message.snapshot
-    if snapshot is None or snapshot.term > message.term:
+    if snapshot is None or snapshot.term > message.term or snapshot.index > NUMBER_MAX:
         raise MessageError(f"SNAPSHOT from {message.sender} without a valid snapshot")
     if snapshot.index <= r.log.committed or r.id not in snapshot.configuration.members():
         replication.acknowledge(r, message.sender, r.log.committed)

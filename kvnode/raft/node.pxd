@@ -8,6 +8,7 @@ from kvnode.raft.state cimport Raft
 from kvnode.raft.types cimport Message
 
 cdef object FOLLOWER, LEADER, maybe_take
+cdef uint64_t NUMBER_MAX
 cdef frozenset _FROM_LEADER, _FROM_FOLLOWER, _VOTE_REQUESTS
 
 cdef class Node(Raft):

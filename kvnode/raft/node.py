@@ -24,6 +24,7 @@ from kvnode.raft.types import (
     FOLLOWER,
     LEADER,
     NO_MEMBER,
+    NUMBER_MAX,
     Entry,
     Message,
     Snapshot,
@@ -87,8 +88,16 @@ class Node(Raft):
         self.heartbeat_elapsed += 1
         if self.heartbeat_elapsed >= config.heartbeat_ticks and not self.muted:
             self.heartbeat_elapsed = 0
-            if self.progress:
-                reads.start_round(self)
+            self.send_heartbeats()
+
+    def send_heartbeats(self) -> None:
+        """Start a round that asks all members. Call it if `reads.narrow` stays set for too long."""
+        if self.progress and not self.muted:
+            reads.start_round(self, narrow=False)
+
+    def send_commit(self) -> None:
+        """Tell all followers the commit index. Call it if `commit_delayed` stays set too long."""
+        replication.send_commit(self)
 
     def mute(self, muted: bool) -> None:
         """Stop or resume a leader's heartbeats and APPENDs. The others replace a muted leader."""
@@ -245,6 +254,8 @@ class Node(Raft):
         kind = message.type
         if message.to != self.id or kind not in types.MESSAGE_TYPES:
             raise MessageError(f"message of type {kind} for {message.to}, not {self.id}")
+        if max(message.index, message.hint) > NUMBER_MAX:
+            raise MessageError(f"an index from {message.sender} is too large")
         if kind == types.APPEND:
             replication.check_append(message)
         if message.term != self.term and not self._step_term(message):
@@ -266,7 +277,7 @@ class Node(Raft):
         kind = message.type
         if message.term == 0:       # only requests to the leader are valid in any term
             return kind in (types.PROPOSE, types.READ_INDEX, types.TRANSFER_LEADER)
-        if message.term >> 63:      # it would be stored, and overflow in a later election
+        if message.term > NUMBER_MAX:
             raise MessageError(f"term {message.term} is too large")
         if message.term > self.term:
             transfer = message.context == types.CONTEXT_TRANSFER
@@ -320,6 +331,7 @@ class Node(Raft):
         elif kind == types.SNAPSHOT:
             heartbeats.on_snapshot(self, message)
         elif kind == types.READ_INDEX_RESPONSE:
+            election.learn_commit(self, message)
             reads.on_read_index_response(self, message)
         elif kind == types.TIMEOUT_NOW and self.promotable():
             election.campaign(self, transfer=True)

@@ -7,9 +7,10 @@ cdef class Round:       # in the order of the dataclass
     cdef public list contexts, remote
 
 cdef class Reads:
-    cdef readonly list waiting, remote, answered
-    cdef readonly object rounds
-    cdef readonly uint64_t number, next_batch
-    cdef readonly dict forwarded
+    cdef public list waiting, remote, answered, quickest
+    cdef public object rounds
+    cdef public uint64_t number, confirmed, next_batch
+    cdef public bint narrow
+    cdef public dict forwarded
 
     cpdef Py_ssize_t open_count(self)

@@ -9,14 +9,16 @@ from kvnode.raft.types cimport Message
 
 cdef object LEADER
 
-cdef advance(Raft r)
+cpdef advance(Raft r)
+cpdef bint may_answer(Raft r)
 @cython.locals(progress=Progress)
-cpdef start_round(Raft r)
+cpdef start_round(Raft r, bint narrow)
 @cython.locals(progress=Progress)
-cdef on_round_response(Raft r, Message message)
+cpdef on_round_response(Raft r, Message message)
 @cython.locals(round_=Round)
 cpdef finish_rounds(Raft r)
 cdef _answer(Raft r, index, list contexts, list remote)
 cdef _forward(Raft r)
-cdef on_read_index(Raft r, Message message)
-cdef on_read_index_response(Raft r, Message message)
+cpdef on_read_index(Raft r, Message message)
+cpdef bint request_is_quorum(Raft r, Message request)
+cpdef on_read_index_response(Raft r, Message message)

@@ -6,13 +6,13 @@ from kvnode.raft.log cimport PendingWrite
 from kvnode.raft.state cimport Raft
 
 cdef class Ready:       # in the order of the dataclass
-    cdef readonly list entries
-    cdef readonly Py_ssize_t entry_bytes
-    cdef readonly object committed
-    cdef readonly list messages, messages_after_persist, read_states, snapshot_requests
-    cdef readonly object soft_state, hard_state, configuration, snapshot
-    cdef readonly bint needs_persist
-    cdef readonly uint64_t number
+    cdef public list entries
+    cdef public Py_ssize_t entry_bytes
+    cdef public object committed
+    cdef public list messages, messages_after_persist, read_states, snapshot_requests
+    cdef public object soft_state, hard_state, configuration, snapshot
+    cdef public bint needs_persist
+    cdef public uint64_t number
 
 cpdef Ready maybe_take(Raft r)
 cdef bint _may_have_work(Raft r)

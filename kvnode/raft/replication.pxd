@@ -9,23 +9,25 @@ from kvnode.raft.types cimport Message
 
 cdef object APPEND, APPEND_RESPONSE, ENTRY_NORMAL, LEADER, data_bytes
 cdef str PROBE, REPLICATE, SNAPSHOT
-cdef uint64_t CONTEXT_COMMIT
+cdef uint64_t CONTEXT_CLIENTS_WAIT, CONTEXT_COMMIT
 
-cdef append(Raft r, data)
+cpdef append(Raft r, data)
 @cython.locals(progress=Progress, steady=bint)
-cdef bint replicate(Raft r)
-cdef bint send_append(Raft r, member, Progress progress, uint64_t context=*)
-@cython.locals(index=uint64_t, term=uint64_t)
-cdef check_append(Message message)
-@cython.locals(last=uint64_t)
-cdef on_append(Raft r, Message message)
-cdef acknowledge(Raft r, leader, uint64_t index)
+cpdef bint replicate(Raft r)
 @cython.locals(progress=Progress)
-cdef on_append_response(Raft r, Message message)
+cpdef send_commit(Raft r)
+cpdef bint send_append(Raft r, member, Progress progress, uint64_t context=*)
+@cython.locals(index=uint64_t, term=uint64_t)
+cpdef check_append(Message message)
+@cython.locals(last=uint64_t)
+cpdef on_append(Raft r, Message message)
+cpdef acknowledge(Raft r, leader, uint64_t index)
+@cython.locals(progress=Progress)
+cpdef on_append_response(Raft r, Message message)
 cdef _on_rejection(Raft r, Message message, Progress progress)
-cdef uint64_t durable_on_quorum(Raft r)
-cdef maybe_commit(Raft r)
+cpdef uint64_t durable_on_quorum(Raft r)
+cpdef maybe_commit(Raft r)
 cpdef commit_to(Raft r, uint64_t index)
 cdef _enact_next_change(Raft r)
 @cython.locals(progress=Progress)
-cdef trim_tail(Raft r)
+cpdef trim_tail(Raft r)

@@ -13,6 +13,8 @@ from kvnode.base.ids import Index, MemberID, Term
 from kvnode.raft.configuration import Configuration
 
 NO_MEMBER: Final = MemberID(0)
+# The highest term or index that a peer may send. It leaves room to count on in 64 bits.
+NUMBER_MAX: Final = 2**63 - 1
 
 # Types of log entries.
 ENTRY_NORMAL: Final = 0          # for the state machine; a new leader's first entry is empty
@@ -39,6 +41,8 @@ MESSAGE_TYPES: Final = frozenset(range(APPEND, TRANSFER_LEADER + 1))
 CONTEXT_TRANSFER: Final = 1
 # `Message.context` of an APPEND that only carries the commit index and needs no acknowledgement.
 CONTEXT_COMMIT: Final = 2
+# `Message.context` of an APPEND_RESPONSE whose sender wants to learn of the commit at once.
+CONTEXT_CLIENTS_WAIT: Final = 3
 
 
 class Role(IntEnum):
@@ -135,8 +139,9 @@ class Message:
     TIMEOUT_NOW          the receiver campaigns at once, without pre-vote (CONTEXT_TRANSFER)
     SNAPSHOT             snapshot; delivered only after its bytes have been received and verified
     PROPOSE              entries, without index and term; term is 0
-    READ_INDEX           context: the sender's batch number; term is 0
-    READ_INDEX_RESPONSE  index: the read index; context: the batch number
+    READ_INDEX           context: the sender's batch number; log_term: its term; term is 0
+    READ_INDEX_RESPONSE  index: the read index; context: the batch number; commit, commit_term: the
+                         entry at the read index
     TRANSFER_LEADER      context: the member that should lead; term is 0
     """
 

@@ -21,9 +21,10 @@ ALWAYS_COMPILED = {"kvnode.raft.types"}     # because a .pyx file cimports it
 
 class GuardedModule(ModuleType):
     def __setattr__(self, name: str, value: object) -> None:
-        names = vars(self)
-        is_own_class = isinstance(names.get(name), type) and names[name].__module__ == self.__name__
-        if name not in names or name in names.get("__pyx_capi__", ()) or is_own_class:
+        names, old = vars(self), vars(self).get(name)
+        is_declared = name not in names or name in names.get("__pyx_capi__", ())
+        is_own_class = isinstance(old, type) and old.__module__ == self.__name__
+        if is_declared or is_own_class or isinstance(old, GuardedModule):
             raise TypeError(f"compiled code would ignore a patch of {self.__name__}.{name}: see "
                             '"Typed modules" in CONTRIBUTING.md')
         super().__setattr__(name, value)

@@ -10,8 +10,8 @@ cdef class ApplierLink:
     cdef public object peer, pid, floor
     cdef public bint quarantined, installing
     cdef public Py_ssize_t backlog_max
-    cdef readonly uint64_t sent_index, sent_commit
-    cdef readonly list deferred
+    cdef public uint64_t sent_index, sent_commit
+    cdef public list deferred
     cdef uint64_t _sent_term
     cdef Py_ssize_t _unapplied_bytes, _unapplied_max
     cdef object _server, _loop, _unapplied

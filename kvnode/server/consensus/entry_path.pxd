@@ -11,13 +11,12 @@ from kvnode.server.consensus.proposals cimport Proposals
 from kvnode.storage.log.log cimport Log
 
 cdef dict armed
-cdef frozenset BULK
 cdef uint64_t SOLE
 cdef object APPLIED, COMMIT, encode_message, merge
 
 cdef class EntryPath:
-    cdef readonly list in_flight
-    cdef readonly uint64_t durable_number
+    cdef public list in_flight
+    cdef public uint64_t durable_number
     cdef public Py_ssize_t small_bytes
     cdef public object format
     cdef Node _node
@@ -30,8 +29,8 @@ cdef class EntryPath:
     @cython.locals(batches=list)
     cpdef list propose(self, Proposals proposals)
     cpdef forward(self, Proposals proposals)
-    cdef handle(self, Ready ready)
-    cdef feed_applier(self)
+    cpdef handle(self, Ready ready)
+    cpdef feed_applier(self)
     @cython.locals(message=Message)
-    cdef send(self, list messages)
-    cdef write(self, Ready ready, bint small)
+    cpdef send(self, list messages)
+    cpdef write(self, Ready ready, bint small)

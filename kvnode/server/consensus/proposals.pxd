@@ -1,8 +1,8 @@
 """C types for proposals.py."""
 
 cdef class Proposals:
-    cdef readonly list waiting
-    cdef readonly Py_ssize_t size
+    cdef public list waiting
+    cdef public Py_ssize_t size
 
     cpdef add(self, peer, batch)
     cpdef tuple first(self, Py_ssize_t bytes_max)

@@ -8,19 +8,19 @@ from kvnode._core.log.log_records cimport Encoder, EntryTable
 cdef uint64_t HEADER_BYTES, _OVERHEAD_BYTES
 
 cdef class _Written:    # in the order of the dataclass
-    cdef readonly uint64_t ticket
-    cdef readonly object segment
-    cdef readonly uint64_t offset
-    cdef readonly object chunk
+    cdef public uint64_t ticket
+    cdef public object segment
+    cdef public uint64_t offset
+    cdef public object chunk
     cdef public uint64_t last
 
 cdef class Log:
-    cdef readonly EntryTable table
-    cdef readonly Encoder encoder
-    cdef readonly list segments
-    cdef readonly uint64_t durable_index, segment_bytes
-    cdef readonly bint closed
-    cdef readonly object spares, writer
+    cdef public EntryTable table
+    cdef public Encoder encoder
+    cdef public list segments
+    cdef public uint64_t durable_index, segment_bytes
+    cdef public bint closed
+    cdef public object spares, writer
     cdef list _in_flight
     cdef uint64_t _ticket, _done
     cdef object _head_end, _term, _vote, _commit, _disk, _path, _folder, _state, _failed

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
 from dataclasses import replace
+from random import Random
 from typing import Any
 
 import pytest
@@ -13,6 +15,7 @@ from kvnode.raft import types
 from kvnode.raft.configuration import Change, ChangeType, Configuration
 from kvnode.raft.errors import (
     ConfigurationRefusedError,
+    LogLostError,
     MessageError,
     NotLeaderError,
     OverloadedError,
@@ -44,6 +47,9 @@ def entry(index: int, term: int) -> Entry:
     (TWO, types.APPEND, {"entries": [entry(3, 2)], "to": THREE}, "for 3, not 2"),
     (TWO, 99, {"term": 5}, "type 99"),
     (TWO, types.HEARTBEAT, {"term": 2**63}, "too large"),
+    (TWO, types.APPEND, {"index": 2**64 - 1, "entries": [entry(0, 2)]}, "too large"),
+    (ONE, types.APPEND_RESPONSE, {"reject": True, "hint": 2**64 - 1}, "too large"),
+    (TWO, types.SNAPSHOT, {"snapshot": Snapshot(Index(2**64 - 1), TERM, ALL, Index(1))}, "valid"),
     (TWO, types.SNAPSHOT, {}, "valid snapshot"),
     (TWO, types.SNAPSHOT, {"snapshot": Snapshot(Index(9), Term(3), ALL, Index(1))}, "valid"),
     (ONE, types.APPEND_RESPONSE, {"index": 4}, "never sent"),
@@ -65,6 +71,28 @@ def test_an_impossible_message_stores_commits_and_confirms_nothing(
     cluster.stabilize()
     assert vars(member.storage) == stored
     assert (cluster.greatest_applied, cluster.reads_answered) == (2, 0)
+
+
+@pytest.mark.parametrize("kind", sorted(types.MESSAGE_TYPES))
+def test_no_number_from_a_peer_overflows(kind: int) -> None:
+    """An OverflowError would end the process. The leader is still probing member 2."""
+    random = Random(kind)
+    numbers = (0, 1, 2, 2, types.NUMBER_MAX, 2**64 - 1)
+    from_leader = kind in (types.APPEND, types.HEARTBEAT, types.SNAPSHOT, types.READ_INDEX_RESPONSE)
+    receiver, sender = (TWO, ONE) if from_leader else (ONE, TWO)
+    for _ in range(20):
+        cluster = Cluster(3, 1)
+        cluster.elect(ONE).report_unreachable(TWO)
+        node = cluster.members[receiver].node
+        for _ in range(20):
+            index, log_term, commit, hint, context, commit_term = random.choices(numbers, k=6)
+            with suppress(MessageError, LogLostError):
+                node.step(Message(
+                    kind, receiver, sender, TERM, index, log_term, commit,
+                    [entry((index + 1) % 2**64, 2)], random.random() < 0.9, hint, context,
+                    commit_term, Snapshot(index, TERM, ALL, hint),
+                ))
+            node.ready()
 
 
 def test_a_snapshot_within_the_log_keeps_the_acknowledged_entries(cluster: Cluster) -> None:
