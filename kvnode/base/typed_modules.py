@@ -4,7 +4,7 @@ A typed module is a .py file with a .pxd file beside it, which gives it C types.
 binary if there is one, and else the source. So without this check, an old binary would hide an
 edit, and a missing one would go unnoticed.
 
-setup.py runs this file before anything is built, so it imports only the standard library.
+The build runs this file before it compiles anything, so it imports only the standard library.
 """
 
 import zlib

@@ -20,10 +20,10 @@ cdef class Log:
     cdef public list segments
     cdef public uint64_t durable_index, segment_bytes
     cdef public bint closed
-    cdef public object spares, writer
+    cdef public object spares, writer, _disk
     cdef list _in_flight
     cdef uint64_t _ticket, _done
-    cdef object _head_end, _term, _vote, _commit, _disk, _path, _folder, _state, _failed
+    cdef object _head_end, _term, _vote, _commit, _path, _folder, _state, _failed
 
     cpdef append(self, entries)
     cpdef uint64_t submit(self, bint here=*)
