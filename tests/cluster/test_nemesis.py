@@ -53,6 +53,19 @@ def test_a_short_nemesis(tmp_path: Path) -> None:
         made.wait_ops()
 
 
+@pytest.mark.slow(seconds=30)
+def test_kills_with_several_gateways(tmp_path: Path) -> None:
+    """A member has one watch, so its other gateways are woken only while a request waits."""
+    flags = (*FLAGS, "--gateways=3")
+    with trial("several gateways", lambda: Cluster(tmp_path, 3, *flags), clients=3) as made:
+        for role in ROLES:
+            leader = made.cluster.leader()
+            for node in (other(made, leader), leader):
+                made.kill_process(node, role)
+                made.wait_ops()
+        kill_leader(made)
+
+
 @pytest.mark.slow(seconds=20)
 def test_a_member_that_joins_late(tmp_path: Path) -> None:
     """The other members have backed off by then, so it runs for some ticks with no configuration.

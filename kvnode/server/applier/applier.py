@@ -47,7 +47,7 @@ from kvnode._core.storage.store_txn import TREE_META
 from kvnode.base.clock import random_u64
 from kvnode.base.codes import Code
 from kvnode.base.errors import REPLACE_MEMBER, ConfigError, DiskError, NewerFormatError
-from kvnode.base.failpoint import hit
+from kvnode.base.failpoint import armed, hit
 from kvnode.base.limits import MIB
 from kvnode.net import frames
 from kvnode.net.frames import Frame, Hello, Role
@@ -144,7 +144,8 @@ class Applier:
         machine = self.state.machine
         if kind == Frame.FEED:
             self.pending.feed(payload, machine.applied_index)
-            hit("fed")
+            if armed:
+                hit("fed")
         elif kind == Frame.SNAPSHOT_MAKE:
             request = frames.SnapshotMake.decode(payload)
             self.copier.start(request.file, request.send_rate)
@@ -244,7 +245,8 @@ class Applier:
     def apply(self) -> None:
         """Applies one batch of committed entries and sends the results."""
         batch, size = self.pending.take(self.batch_bytes_max, self.state.entries_max)
-        hit("apply")
+        if armed:
+            hit("apply")
         started_us = self.loop.clock_us()
         try:
             results, members_changed = self.state.apply(batch, respond=True)
@@ -255,7 +257,8 @@ class Applier:
         busy_us = self.loop.clock_us() - started_us
         count_applied(busy_us * 1000)
         self.freeing.charge_time(busy_us)
-        hit("committed")
+        if armed:
+            hit("committed")
         self.send_lease_changes()
         self.counters.set(APPLIED, self.state.machine.applied_index)
         if members_changed:
@@ -264,9 +267,10 @@ class Applier:
         for incarnation, payload in results:
             if peer := self.gateways.get(incarnation):
                 notified |= self.gateway_bits[peer]
-                if not hit("result"):
+                if not (armed and hit("result")):
                     self.server.send(peer, Frame.RESULTS, payload)
-        hit("results")
+        if armed:
+            hit("results")
         self.wake_gateways(self.counters.get(WAITING) & ~notified)
         self.after_commit(size)
         if self.pending.due:
