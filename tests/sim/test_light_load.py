@@ -1,0 +1,128 @@
+"""Counts the work of single requests in virtual time, and looks for lost wake-ups.
+
+The counts leave out what the simulator replaces: sockets, HTTP/2 and the disk. A Python call is a
+call of an interpreted function of kvnode. `pytest -s` lists them.
+"""
+
+from __future__ import annotations
+
+import sys
+from collections import Counter
+from collections.abc import Iterator
+from contextlib import contextmanager
+from statistics import median_low
+from types import FrameType
+
+import pytest
+
+from kvnode.base.codes import Code
+from kvnode.server.gateway.gateway import Gateway
+from tests.oracle.requests import Put, Range
+from tests.sim.links import Net, Server
+from tests.sim.member import Member
+from tests.sim.test_safeguards import Calm
+from tests.sim.world import SECOND
+from tests.support import compiled
+
+PUT, READ = Put(b"k", b"v"), Range(b"k")
+SENDS = {Server.send.__code__, Server.arrive.__code__, Net.send.__code__}
+
+
+@contextmanager
+def quiet_cluster() -> Iterator[Calm]:
+    sim = Calm(heartbeat_ms=100, election_ms=1000)
+    try:
+        sim.wait(2)
+        for member in sim.members.values():
+            member.consensus.entries.small_bytes = 1000     # the seed may have chosen 0
+        yield sim
+    finally:
+        for member in sim.members.values():
+            member.close()
+
+
+def start(member: Member, request: Put | Range) -> list[int]:
+    """Returns a list that will receive the response's code."""
+    codes: list[int] = []
+    requests = member.gateway.requests
+    if isinstance(request, Put):
+        requests.propose(request.kind, request.encode(), lambda code, _: codes.append(code))
+    else:
+        requests.read(request.encode(), lambda code, _: codes.append(code))
+    return codes
+
+
+def count(sim: Calm, member: Member, request: Put | Range) -> tuple[int, Counter[str]]:
+    """Returns the frames and the Python calls of all members, until the response arrives."""
+    frames = 0
+    calls: Counter[str] = Counter()
+
+    def profile(frame: FrameType, event: str, _: object) -> None:
+        nonlocal frames
+        if event == "call":
+            frames += frame.f_code in SENDS
+            if frame.f_globals.get("__name__", "").startswith("kvnode."):
+                calls[frame.f_code.co_qualname] += 1
+
+    codes, deadline = start(member, request), sim.world.now + SECOND
+    sys.setprofile(profile)
+    try:
+        while not codes and sim.world.now < deadline:
+            sim.world.run(sim.world.now + 50)
+    finally:
+        sys.setprofile(None)
+    assert codes == [Code.OK]
+    return frames, calls
+
+
+@pytest.mark.parametrize(("sent", "on_leader", "frames", "calls_max"), [
+    (PUT, True, 9, 219), (PUT, False, 11, 239), (READ, True, 4, 58), (READ, False, 4, 59),
+], ids=["put", "put on a follower", "read", "read on a follower"])
+def test_the_work_of_one_request(
+    sent: Put | Range, on_leader: bool, frames: int, calls_max: int
+) -> None:
+    """The median of a series leaves out the requests that meet a timer."""
+    with quiet_cluster() as sim:
+        counts = [count(sim, sim.first if on_leader else sim.others[0], sent) for _ in range(31)]
+    calls = sorted((calls for _, calls in counts), key=Counter.total)[len(counts) // 2]
+    print(f"\nframes {[frames for frames, _ in counts]}, {calls.total()} calls: {calls}")
+    assert median_low(frames for frames, _ in counts) == frames
+    assert calls.total() <= calls_max or compiled.uses_source()
+
+
+def test_a_read_is_woken_by_the_commit_that_it_waits_for() -> None:
+    with quiet_cluster() as sim:
+        follower = sim.others[0]
+        for _ in range(5):      # a timer may hide one lost wake-up
+            follower.applier.frozen = True
+            count(sim, sim.first, PUT)
+            codes = start(follower, READ)
+            sim.wait(0.05)
+            assert not codes
+            follower.applier.thaw()
+            sim.wait(0.005)
+            assert codes == [Code.OK], "a wake-up was lost"
+
+
+def test_a_lost_wake_up_is_caught(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(Gateway, "has_waiting_clients", lambda self: bool(self.proposals.open))
+    with pytest.raises(AssertionError, match="a wake-up was lost"):
+        test_a_read_is_woken_by_the_commit_that_it_waits_for()
+
+
+def test_an_unused_follower_learns_of_a_commit_within_10_ms() -> None:
+    with quiet_cluster() as sim:
+        for _ in range(5):
+            count(sim, sim.first, PUT)
+            index = sim.first.node.log.committed
+            sim.until(lambda: not any(one.consensus.entries.in_flight for one in sim.others), 1)
+            sim.wait(0.01)
+            assert [one.node.log.committed for one in sim.others] == [index, index]
+
+
+def test_a_read_waits_for_no_tick_if_the_asked_follower_freezes() -> None:
+    with quiet_cluster() as sim:
+        sim.members[sim.first.node.reads.quickest[0]].frozen = True
+        codes = start(sim.first, READ)
+        sim.wait(0.006)
+        assert codes == [Code.OK]
