@@ -28,7 +28,8 @@ class World:
         self.counters: Any = {COMMIT: 0, APPLIED: 0}
         self.loop = Mock()
         monkeypatch.setattr(slow_log, "monotonic_us", lambda: self.now_us)
-        self.stages = Stages(self.loop, self.counters, 20 * INTERVAL_US, lambda: self.is_open)
+        threshold_us = slow_log.SAMPLES * INTERVAL_US
+        self.stages = Stages(self.loop, self.counters, threshold_us, lambda: self.is_open)
         self.stages.wake()
 
     def run(self, samples: int, commits: int = 0, applies: int = 0, late_us: int = 0) -> None:
