@@ -18,9 +18,9 @@ import pytest
 from kvnode.base.codes import Code
 from kvnode.server.gateway.gateway import Gateway
 from tests.oracle.requests import Put, Range
+from tests.sim.calm import Calm, calm
 from tests.sim.links import Net, Server
 from tests.sim.member import Member
-from tests.sim.test_safeguards import Calm
 from tests.sim.world import SECOND
 from tests.support import compiled
 
@@ -30,15 +30,11 @@ SENDS = {Server.send.__code__, Server.arrive.__code__, Net.send.__code__}
 
 @contextmanager
 def quiet_cluster() -> Iterator[Calm]:
-    sim = Calm(heartbeat_ms=100, election_ms=1000)
-    try:
+    with calm() as sim:
         sim.wait(2)
         for member in sim.members.values():
             member.consensus.entries.small_bytes = 1000     # the seed may have chosen 0
         yield sim
-    finally:
-        for member in sim.members.values():
-            member.close()
 
 
 def start(member: Member, request: Put | Range) -> list[int]:

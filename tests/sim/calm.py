@@ -1,0 +1,64 @@
+"""A simulated cluster without faults, which a test drives step by step."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+
+from kvnode.base.codes import Code
+from tests.oracle.requests import Request
+from tests.sim.simulation import Simulation
+from tests.sim.world import MS, SECOND
+
+
+class Calm(Simulation):
+    """Three members with exact clocks, and no clients."""
+
+    def __init__(self, heartbeat_ms: int, election_ms: int) -> None:
+        super().__init__(1, founders=3, heartbeat_ms=heartbeat_ms, election_ms=election_ms,
+                         pre_vote=True, check_quorum=True)
+        self.network.delay_us = (50, 200)
+        for member in self.members.values():
+            member.set_rate(1.0)
+            member.start()
+        self.until(lambda: all(
+            m.up and m.gateway.availability.session_ready for m in self.members.values()), 200)
+        self.first = self.leader()
+        self.term = self.first.node.term
+        self.others = [m for m in self.members.values() if m is not self.first]
+
+    def wait(self, seconds: float) -> None:
+        self.world.run(self.world.now + int(seconds * SECOND))
+
+    def until(self, condition: Callable[[], object], seconds: float) -> None:
+        deadline = self.world.now + seconds * SECOND
+        while not condition():
+            assert self.world.now < deadline, f"not within {seconds} simulated seconds"
+            self.world.run(self.world.now + 5 * MS)
+
+    def write(self, request: Request, seconds: float = 5) -> None:
+        """Executes a request through a follower."""
+        codes: list[int] = []
+        self.checks.record(request)
+        self.others[0].gateway.requests.propose(
+            request.kind, request.encode(), lambda code, _: codes.append(code))
+        self.until(lambda: codes == [Code.OK], seconds)
+
+    def has_lease(self) -> bool:
+        return bool(self.others[0].machine.lease_count())
+
+    def has_kept_its_leader(self) -> bool:
+        return self.leader() is self.first and self.first.node.term == self.term
+
+    def has_new_leader(self) -> bool:
+        return self.leader() in self.others
+
+
+@contextmanager
+def calm(heartbeat_ms: int = 100, election_ms: int = 1000) -> Iterator[Calm]:
+    sim = Calm(heartbeat_ms, election_ms)
+    try:
+        yield sim
+    finally:
+        for member in sim.members.values():
+            member.close()
