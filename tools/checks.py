@@ -7,11 +7,13 @@ Prints the findings and exits with status 1 if any check fails.
 
 from __future__ import annotations
 
+import ast
 import re
 import subprocess
 import sys
 import tomllib
-from collections.abc import Callable
+from collections import ChainMap
+from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from graphlib import CycleError, TopologicalSorter
 from importlib.util import resolve_name
@@ -59,6 +61,7 @@ CYTHON_LINT = SETTINGS["cython-lint"]
 IMPORT = re.compile(
     r"^[ \t]*(?:from +([\w.]+) +)?c?import +(\([^)]*\)|(?:\\\n|[^\n#])+)", re.MULTILINE)
 TEST_IMPORT = re.compile(r"^\s*(?:from|import) tests\.[\w., ]*\btest_\w+", re.MULTILINE)
+C_CLASS = re.compile(r"^cdef class (\w+)(?:\((\w+)\))?:.*\n((?: .*\n|\n)*)", re.MULTILINE)
 UNSAFE = re.compile(r"\b(recv_pyobj|send_pyobj|pickle\.|marshal\.loads|eval\(|exec\()")
 
 
@@ -111,6 +114,41 @@ def check_stubs() -> list[str]:
     """Finds Cython modules that mypy can't see. test_stubs.py checks what the stubs say."""
     return [f"{path.relative_to(ROOT)}: add a .pyi stub next to it"
             for path in cython_modules() if not path.with_suffix(".pyi").exists()]
+
+
+def attribute_findings(source: ast.ClassDef, declared: dict[str, str]) -> Iterator[str]:
+    """Compares what a class assigns to `self` with the declarations, which are given by name."""
+    assigned = {node.attr for node in ast.walk(source) if isinstance(node, ast.Attribute)
+                and isinstance(node.ctx, ast.Store) and ast.unparse(node.value) == "self"}
+    for name in sorted(assigned):
+        if name not in declared:
+            yield f"declare {source.name}.{name}"
+        elif not name.startswith("_") and " public " not in declared[name]:
+            yield f"make {source.name}.{name} public"
+
+
+def check_typed() -> list[str]:
+    """Finds what works in a typed module's source, but raises AttributeError once compiled."""
+    texts = {path: path.read_text() for path in sorted((ROOT / "kvnode").rglob("*.pxd"))}
+    classes = {path: {name: (base, body) for name, base, body in C_CLASS.findall(text)}
+               for path, text in texts.items()}
+    everywhere = ChainMap(*classes.values())
+
+    def declared(base: str, body: str) -> dict[str, str]:
+        own = {name: line for line in re.findall(r"^ +cdef [^(#\n]+(?=#|$)", body, re.MULTILINE)
+               for name in re.findall(r"\w+(?= *(?:,|$))", line)}
+        return own | declared(*everywhere[base]) if base in everywhere else own
+
+    out = []
+    for path, text in texts.items():
+        if path.with_suffix(".py").exists():
+            found = [f"make {name} cpdef" for name in re.findall(
+                r"^ *cdef (?!class )[\w ]*\b([a-z]\w*)\(", text, re.MULTILINE)]
+            for node in ast.parse(path.with_suffix(".py").read_text()).body:
+                if isinstance(node, ast.ClassDef) and node.name in classes[path]:
+                    found += attribute_findings(node, declared(*classes[path][node.name]))
+            out += [f"{path.relative_to(ROOT)}: {finding}" for finding in found]
+    return out
 
 
 def check_cython() -> list[str]:
@@ -271,6 +309,7 @@ CHECKS: dict[str, Callable[[], list[str]]] = {
     "ruff": check_ruff,
     "mypy": check_mypy,
     "stubs": check_stubs,
+    "typed": check_typed,
     "cython-lint": check_cython,
     "layers": check_layers,
     "core": check_core,

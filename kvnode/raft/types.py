@@ -5,6 +5,7 @@ add new ones at the end.
 """
 
 from collections.abc import Iterable, Sequence
+from dataclasses import dataclass
 from enum import IntEnum
 from typing import Final, NamedTuple
 
@@ -12,6 +13,8 @@ from kvnode.base.ids import Index, MemberID, Term
 from kvnode.raft.configuration import Configuration
 
 NO_MEMBER: Final = MemberID(0)
+# The highest term or index that a peer may send. It leaves room to count on in 64 bits.
+NUMBER_MAX: Final = 2**63 - 1
 
 # Types of log entries.
 ENTRY_NORMAL: Final = 0          # for the state machine; a new leader's first entry is empty
@@ -38,6 +41,8 @@ MESSAGE_TYPES: Final = frozenset(range(APPEND, TRANSFER_LEADER + 1))
 CONTEXT_TRANSFER: Final = 1
 # `Message.context` of an APPEND that only carries the commit index and needs no acknowledgement.
 CONTEXT_COMMIT: Final = 2
+# `Message.context` of an APPEND_RESPONSE whose sender wants to learn of the commit at once.
+CONTEXT_CLIENTS_WAIT: Final = 3
 
 
 class Role(IntEnum):
@@ -116,7 +121,8 @@ class ReadState(NamedTuple):
     index: Index  # type: ignore[assignment]
 
 
-class Message(NamedTuple):
+@dataclass(frozen=True)
+class Message:
     """A message between members. Fields that are not listed for a type are 0 or empty.
 
     APPEND               index, log_term: the entry before `entries`; commit
@@ -133,8 +139,9 @@ class Message(NamedTuple):
     TIMEOUT_NOW          the receiver campaigns at once, without pre-vote (CONTEXT_TRANSFER)
     SNAPSHOT             snapshot; delivered only after its bytes have been received and verified
     PROPOSE              entries, without index and term; term is 0
-    READ_INDEX           context: the sender's batch number; term is 0
-    READ_INDEX_RESPONSE  index: the read index; context: the batch number
+    READ_INDEX           context: the sender's batch number; log_term: its term; term is 0
+    READ_INDEX_RESPONSE  index: the read index; context: the batch number; commit, commit_term: the
+                         entry at the read index
     TRANSFER_LEADER      context: the member that should lead; term is 0
     """
 
@@ -142,7 +149,7 @@ class Message(NamedTuple):
     to: MemberID
     sender: MemberID
     term: Term
-    index: Index = Index(0)  # type: ignore[assignment]
+    index: Index = Index(0)
     log_term: Term = Term(0)
     commit: Index = Index(0)
     entries: Sequence[Entry] = ()

@@ -122,7 +122,7 @@ class JsonFormatter(logging.Formatter):
             "level": record.levelname.lower().replace("warning", "warn"),
             "ts": time.strftime("%Y-%m-%dT%H:%M:%S", time.gmtime(record.created))
             + f".{int(record.msecs):03d}Z",
-            "caller": f"{record.name}/{record.filename}:{record.lineno}",
+            "caller": record.name,      # for compiled code, `logging` finds the wrong file and line
             "msg": record.getMessage(),
         }
         line.update(getattr(record, "fields", {}))

@@ -17,6 +17,8 @@ Invariants:
      are either in the snapshot or were never committed, so they are discarded.
   6. Gateways learn of a new generation before they receive any result from it.
   7. A batch's lease changes are sent, and noted in shared memory, before its results.
+  8. WAITING is read after a batch is committed and APPLIED is stored, so no wake-up is lost
+     (server/gateway/gateway).
 """
 
 from __future__ import annotations
@@ -25,7 +27,6 @@ import logging
 import os
 import signal
 import sys
-from collections.abc import Collection
 from contextlib import suppress
 from dataclasses import astuple, replace
 from functools import partial
@@ -39,13 +40,14 @@ from kvnode._core.shared.counters import (
     LOG_SHORTAGE,
     SHORTAGE,
     STORED_MAX,
+    WAITING,
 )
 from kvnode._core.shared.request_meters import count_applied
 from kvnode._core.storage.store_txn import TREE_META
 from kvnode.base.clock import random_u64
 from kvnode.base.codes import Code
 from kvnode.base.errors import REPLACE_MEMBER, ConfigError, DiskError, NewerFormatError
-from kvnode.base.failpoint import hit
+from kvnode.base.failpoint import armed, hit
 from kvnode.base.limits import MIB
 from kvnode.net import frames
 from kvnode.net.frames import Frame, Hello, Role
@@ -72,12 +74,15 @@ from kvnode.storage.store import is_damage
 log = logging.getLogger("applier")
 
 SMALL_BYTES = 16 * 1024
-REPORT_SECONDS = 0.02       # APPLIED is sent this long after a commit, or after REPORT_BYTES
+REPORT_SECONDS = 0.25       # APPLIED is sent this long after a commit, or after REPORT_BYTES
 REPORT_BYTES = 16 * MIB
+NEAR_QUOTA_BYTES = 16 * REPORT_BYTES    # with less room, the next report may raise the alarm
+NEAR_QUOTA_REPORT_SECONDS = 0.02
 IDLE_SECONDS = 1.0
 BATCH_BYTES_MAX = 8 * MIB
 BATCH_PART = 16             # of the memory for tables, so that a batch normally fits
 SPACE_POLL_SECONDS = 0.2
+ALL_GATEWAYS = (1 << 64) - 1
 
 
 class Applier:
@@ -99,6 +104,7 @@ class Applier:
         self.report_scheduled = False
         self.unreported_bytes = 0
         self.gateways: dict[int, Peer] = {}     # by incarnation
+        self.gateway_bits: dict[Peer, int] = {}     # in WAITING
         self.server = outside.listen()
         loop.add_source(self.server, self.on_gateways)
         self.consensus = ConsensusLink(loop, outside.connect, self.on_connect, self.on_consensus)
@@ -138,7 +144,8 @@ class Applier:
         machine = self.state.machine
         if kind == Frame.FEED:
             self.pending.feed(payload, machine.applied_index)
-            hit("fed")
+            if armed:
+                hit("fed")
         elif kind == Frame.SNAPSHOT_MAKE:
             request = frames.SnapshotMake.decode(payload)
             self.copier.start(request.file, request.send_rate)
@@ -238,7 +245,8 @@ class Applier:
     def apply(self) -> None:
         """Applies one batch of committed entries and sends the results."""
         batch, size = self.pending.take(self.batch_bytes_max, self.state.entries_max)
-        hit("apply")
+        if armed:
+            hit("apply")
         started_us = self.loop.clock_us()
         try:
             results, members_changed = self.state.apply(batch, respond=True)
@@ -249,19 +257,22 @@ class Applier:
         busy_us = self.loop.clock_us() - started_us
         count_applied(busy_us * 1000)
         self.freeing.charge_time(busy_us)
-        hit("committed")
+        if armed:
+            hit("committed")
         self.send_lease_changes()
         self.counters.set(APPLIED, self.state.machine.applied_index)
         if members_changed:
             self.send_members()
-        notified = set()
+        notified = 0
         for incarnation, payload in results:
             if peer := self.gateways.get(incarnation):
-                notified.add(incarnation)
-                if not hit("result"):
+                notified |= self.gateway_bits[peer]
+                if not (armed and hit("result")):
                     self.server.send(peer, Frame.RESULTS, payload)
-        hit("results")
-        self.after_commit(size, notified)
+        if armed:
+            hit("results")
+        self.wake_gateways(self.counters.get(WAITING) & ~notified)
+        self.after_commit(size)
         if self.pending.due:
             self.loop.turn_within(0)
 
@@ -274,22 +285,22 @@ class Applier:
                 self.rehearsal = None
         self.loop.turn_within(SPACE_POLL_SECONDS)
 
-    def after_commit(self, size: int, notified: Collection[int]) -> None:
-        """Follows up on a commit of `size` bytes. The gateways in `notified` already know of it."""
+    def after_commit(self, size: int) -> None:
+        """Follows up on a commit of `size` bytes."""
         if self.state.machine.compact_revision != self.compact_revision:
             self.compact_revision = self.state.machine.compact_revision
             self.loop.want_idle()
         if size < SMALL_BYTES:
             self.freeing.small_write_at = self.loop.now
-        if len(notified) < len(self.gateways):
-            self.send_head(notified)
         self.defrag.charge(size)
         self.unreported_bytes += size
         if self.unreported_bytes > REPORT_BYTES:
             self.send_applied()
         elif not self.report_scheduled:
             self.report_scheduled = True
-            self.loop.after(REPORT_SECONDS, self.send_applied)
+            is_near = self.config.quota_backend_bytes > 0 and self.room_bytes() < NEAR_QUOTA_BYTES
+            seconds = NEAR_QUOTA_REPORT_SECONDS if is_near else REPORT_SECONDS
+            self.loop.after(seconds, self.send_applied)
 
     def poll_flush(self) -> None:
         """Starts a flush that is due, or reports one that has finished."""
@@ -321,8 +332,11 @@ class Applier:
         for peer, kind, payload in self.server.receive():
             if kind == GONE:
                 self.gateways = {i: p for i, p in self.gateways.items() if p is not peer}
+                self.gateway_bits.pop(peer, None)
             elif kind == Frame.HELLO:
-                self.gateways[frames.Hello.decode(payload).incarnation] = peer
+                hello = Hello.decode(payload)
+                self.gateways[hello.incarnation] = peer
+                self.gateway_bits[peer] = 1 << hello.number
                 self.server.send(peer, Frame.HEAD, self._head())
             elif kind == Frame.DEFRAG:
                 token = frames.Defrag.decode(payload).token
@@ -337,17 +351,16 @@ class Applier:
         return frames.Head(
             machine.applied_index, machine.revision, compacted, self.opened.generation).encode()
 
-    def send_head(self, notified: Collection[int] = ()) -> None:
-        """Sends the database's position to all gateways except those in `notified`."""
-        head = self._head()
-        for incarnation, peer in self.gateways.items():
-            if incarnation not in notified:
-                self.server.send(peer, Frame.HEAD, head)
+    def wake_gateways(self, bits: int) -> None:
+        """Sends the database's position to the gateways that have one of these bits."""
+        for peer, bit in self.gateway_bits.items():
+            if bits & bit:
+                self.server.send(peer, Frame.HEAD, self._head())
 
     def announce(self) -> None:
         """Notifies consensus and the gateways that the database has changed without a new entry."""
         self.send_applied()
-        self.send_head()
+        self.wake_gateways(ALL_GATEWAYS)
 
     # --- generations ----------------------------------------------------------------------------
 

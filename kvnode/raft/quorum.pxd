@@ -1,0 +1,3 @@
+"""C types for quorum.py."""
+
+cpdef majority_value(values)

@@ -1,0 +1,33 @@
+"""C types for replication.py."""
+
+cimport cython
+from libc.stdint cimport uint64_t
+
+from kvnode.raft.progress cimport Progress
+from kvnode.raft.state cimport Raft
+from kvnode.raft.types cimport Message
+
+cdef object APPEND, APPEND_RESPONSE, ENTRY_NORMAL, LEADER, data_bytes
+cdef str PROBE, REPLICATE, SNAPSHOT
+cdef uint64_t CONTEXT_CLIENTS_WAIT, CONTEXT_COMMIT
+
+cpdef append(Raft r, data)
+@cython.locals(progress=Progress, steady=bint)
+cpdef bint replicate(Raft r)
+@cython.locals(progress=Progress)
+cpdef send_commit(Raft r)
+cpdef bint send_append(Raft r, member, Progress progress, uint64_t context=*)
+@cython.locals(index=uint64_t, term=uint64_t)
+cpdef check_append(Message message)
+@cython.locals(last=uint64_t)
+cpdef on_append(Raft r, Message message)
+cpdef acknowledge(Raft r, leader, uint64_t index)
+@cython.locals(progress=Progress)
+cpdef on_append_response(Raft r, Message message)
+cdef _on_rejection(Raft r, Message message, Progress progress)
+cpdef uint64_t durable_on_quorum(Raft r)
+cpdef maybe_commit(Raft r)
+cpdef commit_to(Raft r, uint64_t index)
+cdef _enact_next_change(Raft r)
+@cython.locals(progress=Progress)
+cpdef trim_tail(Raft r)

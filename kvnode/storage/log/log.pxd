@@ -1,0 +1,36 @@
+"""C types for log.py."""
+
+cimport cython
+from libc.stdint cimport uint64_t
+
+from kvnode._core.log.log_records cimport Encoder, EntryTable
+
+cdef uint64_t HEADER_BYTES, _OVERHEAD_BYTES
+
+cdef class _Written:    # in the order of the dataclass
+    cdef public uint64_t ticket
+    cdef public object segment
+    cdef public uint64_t offset
+    cdef public object chunk
+    cdef public uint64_t last
+
+cdef class Log:
+    cdef public EntryTable table
+    cdef public Encoder encoder
+    cdef public list segments
+    cdef public uint64_t durable_index, segment_bytes
+    cdef public bint closed
+    cdef public object spares, writer, _disk
+    cdef list _in_flight
+    cdef uint64_t _ticket, _done
+    cdef object _head_end, _term, _vote, _commit, _path, _folder, _state, _failed
+
+    cpdef append(self, entries)
+    cpdef uint64_t submit(self, bint here=*)
+    cpdef uint64_t completed(self)
+    @cython.locals(written=_Written)
+    cdef _collect(self)
+    cdef _check(self)
+    cpdef bint reserve_space(self, size)
+    cdef bint _fits(self, size)
+    cdef bint _reserve(self, list lengths)

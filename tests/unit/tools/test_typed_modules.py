@@ -1,0 +1,83 @@
+"""The tests and the node run current binaries, and no patch of one is silently ignored."""
+
+from __future__ import annotations
+
+import shutil
+from importlib import import_module
+from pathlib import Path
+
+import pytest
+
+from kvnode.base import typed_modules
+from kvnode.base.config import Config
+from kvnode.raft import replication
+from kvnode.server import supervisor
+from tests.support import compiled, from_source
+from tests.support.paths import ROOT
+from tools import checks
+
+needs_binaries = pytest.mark.skipif(compiled.uses_source(), reason="KVNODE_TEST_SOURCE is set")
+
+
+@pytest.fixture
+def copy(tmp_path: Path) -> Path:
+    """A package with one typed module, `progress`."""
+    (package := tmp_path / "kvnode").mkdir()
+    for path in ROOT.glob("kvnode/raft/progress.*"):
+        shutil.copy(path, package)
+    return package
+
+
+@needs_binaries
+def test_the_tests_run_the_binaries() -> None:
+    names = [".".join(one.relative_to(ROOT).with_suffix("").parts)
+             for one in typed_modules.sources()]
+    assert {Path(import_module(name).__file__).suffix for name in names} == {".so"}
+
+
+@pytest.mark.from_source
+@pytest.mark.xfail(reason="shows that a failure in the second process fails the test")
+def test_a_marked_test_does_not_run_the_binaries() -> None:
+    assert replication.__file__.endswith(".so")
+
+
+@pytest.mark.parametrize("suffix", [".py", ".pxd", ".so"])
+def test_an_old_or_missing_binary_stops_the_node_and_the_tests(
+    copy: Path, suffix: str, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    monkeypatch.setattr(typed_modules, "PACKAGE", copy)
+    monkeypatch.setattr(supervisor, "set_up_log", lambda _: pytest.fail("the node started"))
+    assert not typed_modules.build_problem()
+    for path in copy.glob(f"*{suffix}"):
+        if suffix == ".so":
+            path.unlink()
+        else:
+            path.write_text(path.read_text() + "# an edit\n")
+    assert supervisor.run(Config()) == 2
+    assert "progress.py; run `make setup`" in capsys.readouterr().err
+    with pytest.raises(pytest.UsageError):
+        from_source.pytest_sessionstart()
+
+
+@needs_binaries
+@pytest.mark.parametrize(("module", "name"), [
+    ("replication", "maybe_commit"), ("replication", "_on_rejection"), ("replication", "APPEND"),
+    ("replication", "Message"), ("log", "PendingWrite"), ("node", "replication"),
+])
+def test_a_patch_without_effect_is_an_error(module: str, name: str) -> None:
+    with pytest.raises(TypeError, match="would ignore"):
+        setattr(import_module(f"kvnode.raft.{module}"), name, None)
+
+
+@pytest.mark.parametrize(("old", "new", "finding"), [
+    ("paused, ", "", "declare Progress.paused"),
+    ("public str", "readonly str", "make Progress.state public"),
+    ("cpdef bint window_full", "cdef bint window_full", "make window_full cpdef"),
+])
+def test_the_lint_finds_what_would_fail_only_when_compiled(
+    copy: Path, old: str, new: str, finding: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(checks, "ROOT", copy.parent)
+    types = copy / "progress.pxd"
+    types.write_text(types.read_text().replace(old, new))
+    assert checks.check_typed() == [f"kvnode/progress.pxd: {finding}"]
