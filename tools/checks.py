@@ -152,14 +152,16 @@ def check_typed() -> list[str]:
 
 
 def check_cython() -> list[str]:
-    """Runs cython-lint, then pycodestyle once for all files (a process per file takes 17 s)."""
+    """Runs cython-lint, then pycodestyle on many files at once (a process per file takes 17 s)."""
     from cython_lint.cython_lint import PYCODESTYLE_CODES  # importing Cython takes a second
 
     ignored = sorted(PYCODESTYLE_CODES | set(CYTHON_LINT["ignore"]))
-    return tool("cython-lint", "--no-pycodestyle", *CYTHON) + tool(
-        "pycodestyle", f"--ignore={','.join(ignored)}", "--filename=*.pyx,*.pxd",
-        f"--max-line-length={CYTHON_LINT['max-line-length']}", *CYTHON,
-    )
+    out = tool("cython-lint", "--no-pycodestyle", *CYTHON)
+    # A .pxd lists its declarations without blank lines (E30), also those with a decorator.
+    for pattern, codes in (("*.pyx", ignored), ("*.pxd", [*ignored, "E30"])):
+        out += tool("pycodestyle", f"--ignore={','.join(codes)}", f"--filename={pattern}",
+                    f"--max-line-length={CYTHON_LINT['max-line-length']}", *CYTHON)
+    return out
 
 
 def check_layers() -> list[str]:
