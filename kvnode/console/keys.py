@@ -146,11 +146,11 @@ def _join(parts: Iterator[_Entry]) -> Iterator[_Entry]:
 
 
 def describe_stamp(stamp: Stamp | None) -> Json | None:
-    """Returns the time, the author and the message as the commands print them."""
+    """Returns the time and the author as the commands print them, and the message in lines."""
     if stamp is None:
         return None
     return {"time": stamps.time_text(stamp), "author": stamps.author_text(stamp),
-            "message": stamps.message_text(stamp)}
+            "message": "\n".join(stamps.message_lines(stamp))}
 
 
 def _describe(stored: KeyValue) -> Json:

@@ -10,6 +10,7 @@ import re
 
 from kvnode.base.times import format_iso, format_time
 from kvnode.client.results import Stamp
+from kvnode.pipeline.errors import one_line
 from kvnode.pipeline.keys import printable
 
 UNKNOWN = "unknown"
@@ -30,6 +31,16 @@ def author_text(stamp: Stamp | None) -> str:
     if name == UNKNOWN or not re.fullmatch(r"[\w.:@/%+-]+", name):
         name = '"{}"'.format(name.replace('"', '\\"'))
     return name if stamp.kind in ("USER", "CERTIFICATE") else f"{name} (unverified)"
+
+
+def by_text(stamp: Stamp) -> str:
+    """Returns a text such as "by alice, 2027-01-05 14:03:11 UTC"."""
+    return f"by {author_text(stamp)}, {time_text(stamp)}"
+
+
+def message_lines(stamp: Stamp) -> list[str]:
+    """Returns the lines of the message, for a page that keeps them apart from other text."""
+    return [one_line(line.expandtabs(4)) for line in re.split(r"\r?\n", stamp.message.strip())]
 
 
 def message_text(stamp: Stamp | None) -> str:

@@ -10,6 +10,9 @@ import { folderOf, go, link } from "./routes.js";
 const ACTIONS = { added: "success", changed: "warning", deleted: "danger" };
 const PAGE = 100, OPEN_DIFFS = 3;
 const total = (summary) => summary.added + summary.changed + summary.deleted;
+// As in git, a message's first line is its subject.
+const subject = (stamp) => stamp?.message.split("\n")[0];
+const body = (stamp) => stamp?.message.slice(subject(stamp).length).trim();
 
 // `kind` is "key" or "folder". Without `from` and `to`, it shows the newest change.
 export function History({ kind, path = "", from, to }) {
@@ -47,7 +50,8 @@ export function History({ kind, path = "", from, to }) {
               <div class="toolbar m-0 gap-1 justify-content-end">
                 <span class="me-auto">Revision ${one.revision}</span><${Counts} summary=${one} />
               </div>
-              ${one.stamp?.message && html`<div class="text-truncate">${one.stamp.message}</div>`}
+              ${one.stamp?.message && html`
+                <div class="text-truncate">${subject(one.stamp)}</div>`}
               <${Stamp} stamp=${one.stamp} />
               ${!isKey && html`<div class="small text-body-secondary text-truncate">
                 ${one.keys.slice(0, 5).map((key) => key.path.slice(path.length)).join(", ")}</div>`}
@@ -68,16 +72,19 @@ export function History({ kind, path = "", from, to }) {
             ${!isKey && html`
               <${Button} icon="Download" onClick=${open(Export, newer)}>Export ${newer}<//>`}
             ${path && !session.read_only && html`
-              <${Button} icon="Undo2" onClick=${open(isKey ? RestoreKey : Rollback, target)}>
-                Roll back to ${target}<//>`}
+              <${Button} kind="outline-danger"
+                         onClick=${open(isKey ? RestoreKey : Rollback, target)}>
+                Roll back all after ${target}<//>`}
           </div>
           ${known && html`
             <div class="toolbar">
-              <div class="me-auto"><div class="name fw-semibold">${known.stamp?.message}</div>
+              <div class="me-auto"><div class="name fw-semibold">${subject(known.stamp)}</div>
                 <${Stamp} stamp=${known.stamp} /></div>
               ${!session.read_only && html`
-                <${Button} icon="Undo2" onClick=${open(Revert, newer)}>Revert ${newer}<//>`}
-            </div>`}
+                <${Button} icon="Undo2" onClick=${open(Revert, newer)}>
+                  Revert only this change<//>`}
+            </div>
+            ${body(known.stamp) && html`<p class="name">${body(known.stamp)}</p>`}`}
           ${known && !isKey
             ? html`<${Changes} folder=${path} summary=${known} ...${{ older, newer }} />`
             : html`<${isKey ? KeyDiff : FolderDiff} ...${{ path, older, newer }} />`}
@@ -159,11 +166,11 @@ function RestoreKey({ path, revision, ...rest }) {
 
 const Rollback = ({ revision, ...rest }) => html`
   <${Undo} request="rollback" query=${{ to: revision }} restored=${revision} action="Roll back"
-           title="Roll back to revision ${revision}?" ...${rest} />`;
+           title="Roll back everything after revision ${revision}?" ...${rest} />`;
 
 const Revert = ({ path, revision, ...rest }) => html`
   <${Undo} request="revert" query=${{ revision }} restored=${revision - 1} action="Revert"
-           title="Revert revision ${revision}?" path=${folderOf(path)} ...${rest} />`;
+           title="Revert only revision ${revision}?" path=${folderOf(path)} ...${rest} />`;
 
 // Previews a rollback or a revert, and writes exactly that. Keys get their values of `restored`.
 function Undo({ request, query, restored, action, title, path, onDone, onClose }) {

@@ -120,8 +120,9 @@ def add_shop(store: Client) -> int:
     store.put("/shop/flags/checkout", "on")
     store.put("/shop/greeting", "Welcome back!")
     web |= {"replicas": 5, "image": "shop/web:1.5.0"}
+    message = "Release 1.5, with a larger pool\r\n\r\nThe checkout ran out of connections."
     store.publish({"/shop/web.json": json.dumps(web, indent=2),
-                   "/shop/database.yml": database % 50}, message="Release 1.5, with a larger pool")
+                   "/shop/database.yml": database % 50}, message=message)
     return first
 
 
@@ -338,7 +339,7 @@ def test_history_rollback_and_export(page: Page, console: Console, store: Client
     assert download.value.suggested_filename == "shop.jsonl"
     assert '"Welcome!"' in download.value.path().read_text()
 
-    click(page, f"Roll back to {first}")
+    click(page, f"Roll back all after {first}")
     expect(dialog.locator("summary")).to_have_count(4)
     store.put("/shop/late", "x")
     click(dialog, "Roll back")
@@ -351,7 +352,7 @@ def test_history_rollback_and_export(page: Page, console: Console, store: Client
 
     visit(page, console, "key-history", path="/shop/greeting", to=first + 2)
     expect(sides(page)).to_have_text(["Welcome!", "Welcome back!"])
-    click(page, f"Roll back to {first + 2}")
+    click(page, f"Roll back all after {first + 2}")
     click(dialog, "Save")
     expect(dialog).to_have_count(0)
     assert store.get("/shop/greeting").value == b"Welcome back!"
@@ -370,12 +371,13 @@ def test_messages_and_revert(page: Page, console: Console, store: Client) -> Non
         re.compile(rf"\d UTC.*127.0.0.1 \(unverified\).*{re.escape(HOSTILE)}"))
 
     visit(page, console, "folder-history", path="/shop/", to=first + 2)
-    click(page, f"Revert {first + 2}")
+    click(page, "Revert only this change")
     expect(dialog.get_by_role("alert")).to_contain_text("/shop/greeting: changed at revision")
     expect(dialog.get_by_role("button", name="Revert")).to_have_count(0)
     click(dialog, "Cancel")
     visit(page, console, "key-history", path="/shop/flags/checkout")
-    click(page, f"Revert {first + 1}")
+    expect(sides(page)).to_have_text(["off", "on"])
+    click(page, "Revert only this change")
     expect(sides(dialog)).to_have_text(["on", "off"])
     dialog.get_by_label("Message").fill("Too early")
     click(dialog, "Revert")
@@ -520,13 +522,15 @@ def test_every_view(page: Page, console: Console, store: Client) -> None:
     show("search", "Found 3 keys", "search", text="on", prefix="/shop/", values="true")
     show("key-history", "shop/web:1.4.2", "key-history", path="/shop/web.json")
     show("history", "shop/web:1.4.2", "folder-history", path="/shop/")
-    click(page, f"Revert {first + 3}")
+    expect(page.get_by_text("Release 1.5, with a larger pool", exact=True).first).to_be_visible()
+    expect(page.get_by_text("The checkout ran out of connections.", exact=True)).to_be_visible()
+    click(page, "Revert only this change")
     show("revert", "After the revert")
     show("size", "Largest folders", "folder-size")
     click(page.get_by_role("region", name="Largest folders"), "/shop/", "link")
     expect(page.get_by_role("region", name="Most often written keys")).to_contain_text("web.json")
     visit(page, console, "folder-history", path="/shop/", to=first)
-    click(page, f"Roll back to {first}")
+    click(page, f"Roll back all after {first}")
     show("rollback", "After the rollback")
     show("leases", "/services/web/10.0.0.2", "leases")
     show("locks", "2 waiting", "locks")
