@@ -1,6 +1,6 @@
 """The `get`, `put`, `del` and `compaction` commands, compatible with etcdctl.
 
-The `..._body` functions encode a request from the arguments. `txn` also uses them for its lines.
+The `..._body` functions encode a request from the arguments, for the lines of `txn`.
 """
 
 from __future__ import annotations
@@ -11,6 +11,7 @@ import time
 from typing import Any
 
 from kvnode.base.codes import Kind
+from kvnode.cli import with_message
 from kvnode.cli.fault import EXIT_ARGS, EXIT_FEATURE, Fault, UsageFault
 from kvnode.cli.flags import Args, Flag, number, parse_int64, positional, refuse_both, switch, when
 from kvnode.cli.printing import report, write_line
@@ -137,23 +138,32 @@ def is_serializable(word: str) -> bool:
     switch("ignore-value", "Update the key using its current value"),
     Flag("lease", "Lease ID (in hexadecimal) to attach to the key", "0"),
     switch("prev-kv", "Return the previous pair"),
+    with_message.MESSAGE,
 )
 def put(args: Args) -> None:
     """Puts the given key into the store. Without VALUE, reads the value from standard input.
 
     kvnode put greeting hello
-    kvnode put config/app.yaml < app.yaml
+    kvnode put config/app.yaml -m "Raise the pool size" < app.yaml
     kvnode put -- -key -value            a key or value that starts with -
     """
     from_stdin = len(args.positional) == 1 and not args.ignore_value
-    body = put_body(args, sys.stdin.buffer.read() if from_stdin else b"")
+    options = _put_options(args, sys.stdin.buffer.read() if from_stdin else b"")
     out = output(args, "table")
     with connect(args) as client:
-        out.show(PutResult.decode(client.call(Kind.PUT, body)), out.put)
+        response = with_message.write(
+            args.message, lambda: with_message.put(client, args.message, **options),
+            lambda: PutResult.decode(client.call(Kind.PUT, messages.put_request(**options))))
+        out.show(response, out.put)
 
 
-def put_body(args: Args, value: bytes = b"") -> bytes:
-    """Encodes the PutRequest for the arguments of `put`. `value` is used if they have none."""
+def put_body(args: Args) -> bytes:
+    """Encodes the PutRequest for the arguments of `put`."""
+    return messages.put_request(**_put_options(args, b""))
+
+
+def _put_options(args: Args, value: bytes) -> dict[str, Any]:
+    """Converts the arguments of `put` to a request's fields. `value` is used if they have none."""
     found = args.positional
     if not found:
         raise Fault(_PUT_USAGE, EXIT_ARGS, "kvnode put KEY VALUE, or kvnode put KEY < FILE")
@@ -163,14 +173,14 @@ def put_body(args: Args, value: bytes = b"") -> bytes:
         value = os.fsencode(found[1])
     elif not value and not args.ignore_value:
         raise Fault(_PUT_USAGE, EXIT_ARGS, 'an empty value is written as kvnode put KEY ""')
-    return messages.put_request(
-        os.fsencode(found[0]),
-        value,
-        lease=lease_id(args.lease, "bad lease ID"),
-        prev_kv=args.prev_kv,
-        ignore_value=args.ignore_value,
-        ignore_lease=args.ignore_lease,
-    )
+    return {
+        "key": os.fsencode(found[0]),
+        "value": value,
+        "lease": lease_id(args.lease, "bad lease ID"),
+        "prev_kv": args.prev_kv,
+        "ignore_value": args.ignore_value,
+        "ignore_lease": args.ignore_lease,
+    }
 
 
 def lease_id(text: str, what: str = "bad lease ID arg") -> int:
@@ -187,6 +197,7 @@ def lease_id(text: str, what: str = "bad lease ID arg") -> int:
     switch("prefix", "Delete keys with matching prefix"),
     switch("prev-kv", "Return deleted pairs"),
     switch("range", "Delete a range without the delay"),
+    with_message.MESSAGE,
 )
 def delete(args: Args) -> None:
     """Removes the specified key or range of keys [key, range_end).
@@ -195,14 +206,23 @@ def delete(args: Args) -> None:
     kvnode del --prefix /tmp/ --prev-kv
     kvnode del a f --range
     """
-    body = del_body(args)
+    options = _del_options(args)
+    body = messages.delete_range_request(**options)
     out = output(args, "table")
     with connect(args) as client:
-        out.show(DeleteResult.decode(client.call(Kind.DELETE_RANGE, body)), out.delete)
+        response = with_message.write(
+            args.message, lambda: with_message.delete(client, args.message, **options),
+            lambda: DeleteResult.decode(client.call(Kind.DELETE_RANGE, body)))
+        out.show(response, out.delete)
 
 
 def del_body(args: Args) -> bytes:
-    """Encodes the DeleteRangeRequest for `del`. Warns and waits if a range lacks --range."""
+    """Encodes the DeleteRangeRequest for the arguments of `del`."""
+    return messages.delete_range_request(**_del_options(args))
+
+
+def _del_options(args: Args) -> dict[str, Any]:
+    """Returns the request's fields for `del`. Warns and waits if a range lacks --range."""
     found = positional(
         args, 1, "del command needs one argument as key and an optional argument as range_end",
         "kvnode del KEY, or kvnode del --prefix PREFIX", optional=1)
@@ -212,7 +232,7 @@ def del_body(args: Args) -> bytes:
                "interrupt the command within next 2 seconds to cancel. You can provide `--range` "
                "flag to avoid the delay.")
         time.sleep(2)
-    return messages.delete_range_request(key, end, prev_kv=args.prev_kv)
+    return {"key": key, "range_end": end, "prev_kv": args.prev_kv}
 
 
 # --- compaction -----------------------------------------------------------------------------------

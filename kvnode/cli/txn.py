@@ -120,6 +120,8 @@ def parse_request(line: str) -> bytes:
         args = command.parse(found[0], found[1:])
     except Fault as error:
         raise Fault(f"invalid txn request: {line}", EXIT_INPUT, str(error)) from None
+    if getattr(args, "message", ""):
+        raise Fault(f"invalid txn request: {line}", EXIT_INPUT, "a transaction can't have -m")
     return op(body(args))
 
 
