@@ -43,10 +43,14 @@ MEANINGS = {guess: meant.split() for words, meant in _GUESSES.items() for guess 
 
 REVERT_OR_ROLLBACK = ("`kvnode revert REVISION` undoes one revision from `kvnode history`; "
                       "`kvnode rollback --prefix PREFIX --at WHEN` returns to a revision or a time")
+_PLANS = "`kvnode diff --save FILE` saves a plan, and `kvnode import --plan FILE` publishes it"
 _OTHER_FORMS = (
     ("revert", f"{_POINT_IN_TIME} to since until", REVERT_OR_ROLLBACK),
     ("import", "to target dest destination", "--endpoints names the store, and --prefix the keys"),
     ("import", "yes y force f", "it never asks; a refusal names the flag that allows the change"),
+    ("import", "if-revision save out", _PLANS),
+    ("diff", "plan save-plan", _PLANS),
+    ("diff", "o out output", "--write-out FORMAT chooses the format, and --save FILE saves a plan"),
     ("export", "json yaml env", "choose with --format, as in --format json"),
     ("diff", "to until", "--at WHEN is the older side; the newer side is the files, the store as "
      "it is now, or --source-endpoints URLS --source-at WHEN"),

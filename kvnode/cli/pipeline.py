@@ -8,19 +8,17 @@ from __future__ import annotations
 import gc
 import os
 import re
-import shlex
 import signal
 import sys
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from contextlib import ExitStack, closing, contextmanager
 from functools import partial
 from io import BufferedReader
-from itertools import groupby
 from typing import TYPE_CHECKING, Any, cast
 
 from kvnode.base.codes import Code
 from kvnode.base.errors import RequestError
-from kvnode.base.limits import MESSAGE_BYTES_MAX, REQUEST_BYTES_CEILING, REQUEST_BYTES_DEFAULT
+from kvnode.base.limits import REQUEST_BYTES_CEILING, REQUEST_BYTES_DEFAULT
 from kvnode.base.times import When, format_iso
 from kvnode.cli.backup_flags import ARCHIVE_FLAGS, open_source
 from kvnode.cli.fault import (
@@ -46,28 +44,23 @@ from kvnode.cli.flags import (
 from kvnode.cli.guesses import REVERT_OR_ROLLBACK
 from kvnode.cli.printing import report, write_line
 from kvnode.cli.session import GLOBAL, client_command, connect, output
+from kvnode.cli.session import flag as global_flag
+from kvnode.cli.with_message import MESSAGE
 
 if TYPE_CHECKING:
     from kvnode.cli.pipeline_output import Display
     from kvnode.client.client import Client
-    from kvnode.pipeline import Files, Plan, Result, Usage
+    from kvnode.pipeline import Files, Plan, Usage
     from kvnode.pipeline.archives import RecordedPast
 
 _CALL_SECONDS = 30.0
 _A_WHEN = "a revision, or a time such as 2027-01-05T12:00Z or 2h (ago)"
-_NOT_IN_UNDO = ("password", "auth_jwt_token", "write_out")
 
 
 def _parse_max_deletes(text: str) -> str:
     from kvnode.pipeline.deletions import parse_limit
 
     parse_limit(text)
-    return text
-
-
-def _parse_message(text: str) -> str:
-    if re.search("[\ud800-\udfff]", text) or len(text.encode()) > MESSAGE_BYTES_MAX:
-        raise ValueError(f"must be UTF-8 of at most {MESSAGE_BYTES_MAX:,} bytes")
     return text
 
 
@@ -85,12 +78,11 @@ _PROGRESS_FLAGS = (
     switch("progress", "Show a progress bar  [on a terminal]", None),
     switch("no-progress", "Do not show a progress bar"),
 )
-_TARGET_FLAGS = (
-    _PREFIX,
-    Flag("exclude", "Keys below the prefix that belong to others, such as 'team/**'; "
-         "comma-separated or repeated", None, "PATTERNS", repeats=True),
-    *_PROGRESS_FLAGS,
-)
+_EXCLUDE = Flag("exclude", "Keys below the prefix that belong to others, such as 'team/**'; "
+                "comma-separated or repeated", None, "PATTERNS", repeats=True)
+_TARGET_FLAGS = (_PREFIX, _EXCLUDE, *_PROGRESS_FLAGS)
+_REJECTS = Flag("rejects", "List the skipped records in this file, outside the source", None,
+                "FILE")
 _LISTS = choice("lists", "A list is one json value, or has numbered keys, or padded "
                 "ones that sort as its items do  [json]", ("json", "numbered", "padded"))
 _FILE_FLAGS = (
@@ -126,7 +118,7 @@ _SOURCE_FLAGS = (
     Flag("source-cert", "Client certificate for that store", "", "FILE"),
     Flag("source-key", "Private key for --source-cert", "", "FILE"),
 )
-_SHOW_VALUES = switch("show-values", "Show old and new values in a diff; they may be secret")
+_SHOW_VALUES = switch("show-values", "Show old and new values; they may be secret")
 _SAFEGUARD_FLAGS = (
     Flag("max-deletes", "The most keys to delete: a number, or a share such as 25%  [for a prune: "
          "a fifth, or up to 10 if half of the keys stay]", None, "LIMIT", parse=_parse_max_deletes),
@@ -134,13 +126,11 @@ _SAFEGUARD_FLAGS = (
     switch("no-atomic", "Write in several revisions, which allows changes of any size"),
 )
 _WRITE_FLAGS = (
-    Flag("message m", "Why the change is made; `kvnode history` shows it", parse=_parse_message),
+    MESSAGE,
     *_SAFEGUARD_FLAGS,
     switch("dry-run", "Print the diff and check the safeguards, but write nothing"),
     _SHOW_VALUES,
-    number("if-revision", "Write only if the keys are as they were at this revision", None, 1),
     number("max-rate", "With --no-atomic, the maximum changes per second", None, 1),
-    Flag("save-previous", "Export the prefix to this file before the first write", None, "FILE"),
 )
 
 
@@ -168,24 +158,28 @@ def validate(args: Args) -> None:
 @client_command(
     "[PATH|-]...", *_TARGET_FLAGS, *_SOURCE_FLAGS, *_SAFEGUARD_FLAGS, _SHOW_VALUES,
     when("at", f"Compare with the prefix as it was at {_A_WHEN}"), *ARCHIVE_FLAGS,
+    Flag("save", "Save a plan for `kvnode import --plan`; it holds the values", None, "FILE"),
 )
 def diff(args: Args) -> int:
     """Lists the keys that `kvnode import` would add (+), change (~) and delete (-).
 
     kvnode diff config/ --prefix /shop/ --prune
+    kvnode diff config/ --prefix /shop/ --prune --save shop.plan -w markdown
     kvnode diff --source-endpoints http://staging:2379 --prefix /shop/ --show-values
     kvnode diff --prefix /shop/ --at 2h
 
     With --at and without a source, it lists what has changed in the store since then. With
     --archive, the older side comes from there, and --at defaults to the archive's end.
-    It needs only read permission. Pass the revision that it prints to `import --if-revision`.
+    It needs only read permission. -w markdown prints a comment for a pull request.
 
     Exit status: 0 no difference; 1 different; 2 an error, records were skipped, or `import` with
     these flags would refuse; 128 wrong flags or arguments.
     """
     from kvnode.pipeline import PipelineError, plan_since
 
-    with _session(args) as (client, display):
+    refuse_both(args, "save", "at")
+    refuse_both(args, "save", "archive")
+    with _session(args, allows_markdown=True) as (client, display):
         archive = open_source(args, display.progress)
         is_past = archive or args.at
         if is_past and not args.positional and not _given_source_flags(args):
@@ -195,42 +189,51 @@ def diff(args: Args) -> int:
         else:
             plan = _plan_import(args, archive or client, display, args.at)
         display.diff(plan, args.show_values)
-    if plan.skipped:
-        raise Fault("the diff is incomplete, because invalid records were skipped")
-    try:
-        if not is_past:     # nothing can be imported into the past
-            plan.check(**_safeguards(args))
-    except PipelineError as error:
-        raise Fault(f"`kvnode import` would refuse this: {error}") from None
+        if plan.skipped:
+            raise Fault("the diff is incomplete, because invalid records were skipped")
+        try:
+            if not is_past:     # nothing can be imported into the past
+                plan.check(**_safeguards(args))
+        except PipelineError as error:
+            raise Fault(f"`kvnode import` would refuse this: {error}") from None
+        if args.save is not None:
+            plan.save(args.save, **_safeguards(args))
     return 1 if plan.summary.total else 0
 
 
 @client_command(
-    "[PATH|-]...", *_TARGET_FLAGS, *_SOURCE_FLAGS, *_WRITE_FLAGS,
-    Flag("rejects", "List the skipped records in this file, outside the source", None, "FILE"),
+    "[PATH|-]...", *_TARGET_FLAGS, *_SOURCE_FLAGS, *_WRITE_FLAGS, _REJECTS,
+    Flag("plan", "Publish exactly this plan from `kvnode diff --save`", None, "FILE"),
 )
 def import_command(args: Args) -> int:
     """Publishes files, folders, standard input (-) or another store under a prefix.
 
     kvnode import config/ --prefix /shop/ --prune -m "Raise the pool size"
+    kvnode import --plan shop.plan -m "Raise the pool size"
     kvnode import defaults.yml production.yml --prefix /shop/ --override
     consul kv export | kvnode import - --format consul --prefix /consul/
 
     It reads the whole source, and then writes the keys that differ in one revision. After any
-    failure, run the same command again.
+    failure, run the same command again. A plan is refused if a key that it compared has changed.
 
     Exit status: 0 done; 1 not done; 3 invalid or skipped records; 5 interrupted; 6 a file can't
     be read; 7 unknown whether it was written; 8 partly written; 128 wrong flags or arguments.
     """
     with _session(args) as (client, display):
-        plan = _plan_import(args, client, display)
+        if args.plan is None:
+            plan = _plan_import(args, client, display)
+        else:
+            plan = _load_plan(args, client, display)
         if args.rejects is not None and not args.dry_run:
             plan.save_skipped(args.rejects)
         _apply(args, plan, display)
     return EXIT_INPUT if plan.skipped else 0
 
 
-@client_command("REVISION|FIRST-LAST...", *_TARGET_FLAGS, *_WRITE_FLAGS, *ARCHIVE_FLAGS)
+@client_command(
+    "REVISION|FIRST-LAST...", *_TARGET_FLAGS, *_WRITE_FLAGS, *ARCHIVE_FLAGS,
+    Flag("digest", "Refuse any other cluster or change; a printed undo has it", None, "HEX"),
+)
 def revert(args: Args) -> None:
     """Undoes the changes of a revision, by writing a new one.
 
@@ -245,7 +248,7 @@ def revert(args: Args) -> None:
     revisions = [*map(_parse_revisions, args.positional or [""])]
     with _session(args) as (client, display):
         plan = pipeline.plan_revert(
-            client, revisions, prefix=args.prefix, exclude=_patterns(args),
+            client, revisions, prefix=args.prefix, exclude=_patterns(args), digest=args.digest,
             archive=open_source(args, display.progress), progress=display.progress)
         display.remarks(plan)
         _apply(args, plan, display)
@@ -284,13 +287,14 @@ def rollback(args: Args) -> None:
     Flag("author", "List only the revisions of this user, certificate or address", None, "NAME"),
     when("since", f"Begin with {_A_WHEN}", begins=True),
     when("until", "End with this revision or time"),
-    *ARCHIVE_FLAGS,
+    _SHOW_VALUES, *ARCHIVE_FLAGS,
 )
 def history(args: Args) -> None:
     """Lists the revisions that changed a prefix, with time, author and message, the newest first.
 
     kvnode history --prefix /shop/ --limit 10
     kvnode history --prefix /shop/ --author alice --since 7d -w json
+    kvnode history /shop/db/pool --show-values
     kvnode history /shop/db/pool --archive s3://backups/prod
 
     If a part of the period after --since has been compacted, or is a gap in the archive, it lists
@@ -306,7 +310,8 @@ def history(args: Args) -> None:
             progress=display.progress)
         filtered = args.since or args.until or args.author is not None
         nothing = "matches the filters" if filtered else "was found"
-        display.history(found, f"no revision {nothing}{_scope_hint(key, args.prefix)}")
+        values = pipeline.history_values(store, found) if args.show_values else None
+        display.history(found, values, f"no revision {nothing}{_scope_hint(key, args.prefix)}")
     if args.since and found.compacted and not 0 < args.limit == len(found.revisions):
         raise Fault("the list is incomplete, because the period begins before the oldest history",
                     hint=f"--since {found.compacted} lists all that is left")
@@ -432,8 +437,8 @@ def _prefix_hint() -> Iterator[None]:
 
 
 @contextmanager
-def _session(args: Args) -> Iterator[tuple[Client, Display]]:
-    with _display(args) as display, connect(args, timeout=_CALL_SECONDS) as client:
+def _session(args: Args, allows_markdown: bool = False) -> Iterator[tuple[Client, Display]]:
+    with _display(args, allows_markdown) as display, connect(args, timeout=_CALL_SECONDS) as client:
         yield client, display
 
 
@@ -446,13 +451,16 @@ def _reading(args: Args) -> Iterator[tuple[Client | RecordedPast, Display]]:
 
 
 @contextmanager
-def _display(args: Args) -> Iterator[Display]:
+def _display(args: Args, allows_markdown: bool = False) -> Iterator[Display]:
     from kvnode.cli.pipeline_output import Display
 
     refuse_both(args, "progress", "no-progress")
-    as_json = output(args, "fields", "protobuf", "table").name == "json"
+    if allows_markdown and global_flag(args, "write_out") == "markdown":
+        format = "markdown"
+    else:
+        format = output(args, "fields", "protobuf", "table").name
     with_bar = sys.stderr.isatty() if args.progress is None else args.progress
-    display = Display(as_json, with_bar and not args.no_progress)
+    display = Display(format, with_bar and not args.no_progress)
     try:
         yield display
     finally:
@@ -503,9 +511,23 @@ def _plan_import(
     return plan
 
 
+def _load_plan(args: Args, client: Client, display: Display) -> Plan:
+    from kvnode.pipeline import load_plan
+
+    if given := args.positional or _given(args, [_PREFIX, _EXCLUDE, _REJECTS, *_SOURCE_FLAGS]):
+        raise Fault(f"{given[0]} can't be used with --plan", EXIT_ARGS,
+                    "a plan has its own source and prefix; give them to `kvnode diff --save FILE`")
+    plan = load_plan(client, args.plan, progress=display.progress)
+    display.remarks(plan)
+    return plan
+
+
+def _given(args: Args, flags: Iterable[Flag]) -> list[str]:
+    return [flag.spellings[-1] for flag in flags if getattr(args, flag.name) != flag.default]
+
+
 def _given_source_flags(args: Args) -> list[str]:
-    return [flag.spellings[-1] for flag in _SOURCE_FLAGS
-            if flag.name.startswith("source_") and getattr(args, flag.name) != flag.default]
+    return _given(args, (flag for flag in _SOURCE_FLAGS if flag.name.startswith("source_")))
 
 
 def _files(args: Args) -> Files:
@@ -532,6 +554,8 @@ def _source_faults(args: Args) -> Iterator[None]:
         hint = ""
         if not all(path == "-" or os.path.exists(path) for path in args.positional):
             hint = "the arguments are files; name a folder of keys with --prefix PREFIX"
+        elif any(path.endswith("plan") for path in args.positional):
+            hint = "`kvnode import --plan FILE` publishes a saved plan"
         raise Fault(str(error), EXIT_IO if unreadable else EXIT_INPUT, hint) from None
 
 
@@ -556,9 +580,10 @@ def _safeguards(args: Args) -> dict[str, Any]:
 
 
 def _apply(args: Args, plan: Plan, display: Display) -> None:
+    from kvnode.cli.undo_command import undo_command
     from kvnode.pipeline import PartialWriteError, UnknownOutcomeError
 
-    safeguards = _safeguards(args) | {"if_revision": args.if_revision}
+    safeguards = _safeguards(args)
     if args.dry_run:
         display.diff(plan, args.show_values)
         plan.check(**safeguards)
@@ -568,8 +593,7 @@ def _apply(args: Args, plan: Plan, display: Display) -> None:
     handler = signal.signal(signal.SIGTERM, signal.default_int_handler)
     succeeded = False
     try:
-        plan.apply(**safeguards, max_rate=args.max_rate, save_previous=args.save_previous,
-                   message=args.message)
+        plan.apply(**safeguards, max_rate=args.max_rate, message=args.message)
         succeeded = True
     except UnknownOutcomeError as error:
         raise Fault(str(error), EXIT_UNKNOWN, f"`kvnode history` shows what was written after "
@@ -582,23 +606,4 @@ def _apply(args: Args, plan: Plan, display: Display) -> None:
     finally:
         signal.signal(signal.SIGTERM, handler)
         if (result := plan.result) and (succeeded or result.total or result.unknown):
-            display.result(result, _undo_command(args, result))
-
-
-def _undo_command(args: Args, result: Result) -> str | None:
-    """Returns the revert for a result, with the same connection flags but without secrets."""
-    if not result.total:
-        return None
-    words = ["kvnode", "revert"]
-    for _, run in groupby(enumerate(result.revisions), lambda pair: pair[1] - pair[0]):
-        first, *others = (revision for _, revision in run)      # consecutive revisions
-        words.append(f"{first}-{others[-1]}" if others else str(first))
-    if result.prefix and b"\0" not in result.prefix:    # no argument can hold a NUL
-        words += ["--prefix", os.fsdecode(result.prefix)]
-    if args.no_atomic:
-        words.append("--no-atomic")
-    for flag in GLOBAL:
-        if (value := getattr(args, flag.name)) is not None and flag.name not in _NOT_IN_UNDO:
-            shown = value.partition(":")[0] if flag.name == "user" else value
-            words.append(f"{flag.spellings[-1]}={shown}")
-    return shlex.join(words)
+            display.result(result, undo_command(args, result))

@@ -1,4 +1,4 @@
-"""Prints what the pipeline commands found or did, as text or JSON, and draws their progress bar."""
+"""Prints what the pipeline commands found or did, in the format of -w, and a progress bar."""
 
 from __future__ import annotations
 
@@ -6,14 +6,15 @@ import base64
 import json
 import os
 import sys
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Sequence
 from difflib import unified_diff
-from itertools import chain, islice, pairwise
+from itertools import chain, islice, pairwise, repeat, starmap, zip_longest
 from typing import Any
 
 from kvnode.base.times import format_iso
 from kvnode.cli.cluster_view import human_bytes
 from kvnode.cli.printing import discard_output, report, write_line
+from kvnode.cli.with_message import MESSAGE_LOST
 from kvnode.client.results import KeyValue, Stamp
 from kvnode.pipeline import Change, Exported, History, Plan, Result, Size, Summary, Usage, stamps
 from kvnode.pipeline.keys import common_length, printable
@@ -26,13 +27,18 @@ _SHOWN_KEY_BYTES = 200
 _ALIGNED_KEYS = 1000            # `blame` aligns its columns in blocks of so many lines
 _ALIGNED_WIDTH_MAX = 60
 _DIFF_PAIRS_MAX = 250_000       # of lines; in the worst case, difflib takes cubic time
+_COMMENT_BYTES = 60_000         # GitHub refuses a comment of more than 65,536 characters
+_COMMENT_LINE_CHARACTERS = 300
+_COMMENT_VALUE_LINES = 40
+_COMMENT_WARNINGS = 10
 
 
 class Display:
     """The output of one command. The bar is on standard error, and goes before any other text."""
 
-    def __init__(self, as_json: bool, with_bar: bool) -> None:
-        self._as_json = as_json
+    def __init__(self, format: str, with_bar: bool) -> None:
+        self._as_json = format == "json"
+        self._as_markdown = format == "markdown"
         self._with_bar = with_bar
         self._with_colour = (
             sys.stdout.isatty() and not os.getenv("NO_COLOR") and os.getenv("TERM") != "dumb")
@@ -74,14 +80,14 @@ class Display:
         """Prints all changes of a plan."""
         if self._as_json:
             _write_json_diff(plan, show_values)
-            return
-        for change in plan.changes():
-            self._write_signed(_SIGNS[change.action], printable(change.key))
-            for sign, text in _value_lines(change) if show_values else ():
-                self._write_signed(sign, text, indent="    ")
-        summary = plan.summary
-        write_line(f"{summary.added:,} to add, {summary.changed:,} to change, {summary.deleted:,} "
-                   f"to delete, {plan.unchanged:,} unchanged; compared at revision {plan.revision}")
+        elif self._as_markdown:
+            write_line("\n".join(_comment_lines(plan, show_values)))
+        else:
+            for change, stamp in plan.stamped_changes():
+                self._write_signed(_SIGNS[change.action], printable(change.key) + _blame(stamp))
+                if show_values:
+                    self._write_values(change, indent="    ")
+            write_line(_plan_text(plan))
 
     def result(self, result: Result, undo_command: str | None) -> None:
         """Prints what was written. A failure to print must not look like a failure to write."""
@@ -94,7 +100,7 @@ class Display:
             report(f"Warning: cannot print the result ({error.strerror}): {_counts_text(result)}; "
                    f"revision {result.revision}")
         if result.message_lost:
-            report("Warning: the message is not stored, because this server is not kvnode")
+            report(MESSAGE_LOST)
 
     def _write_result(self, result: Result, undo_command: str | None) -> None:
         if self._as_json:
@@ -112,8 +118,15 @@ class Display:
         if undo_command:
             write_line(f"To undo: {undo_command}")
 
-    def history(self, history: History, if_empty: str) -> None:
-        """Prints each revision with its stamp and its first keys, or else the note `if_empty`."""
+    def history(
+        self, history: History, values: Iterable[list[Change]] | None, if_empty: str
+    ) -> None:
+        """Prints each revision with its stamp and its first keys, or else the note `if_empty`.
+
+        values: the result of `history_values`, if values are to be shown.
+        """
+        revisions = zip(history.revisions, values or repeat([]), strict=False)
+        self._with_bar = False      # values are read while the list is printed
         self.remove_bar()
         if count := history.unknown:
             report(f"Note: {count:,} left out because the time or the author is unknown")
@@ -125,12 +138,13 @@ class Display:
             head = {"compacted": history.compacted} | ({"gaps": gaps} if gaps else {})
             write_line(_json({**head, "revisions": [
                 {"revision": one.revision, **stamps.as_json(one.stamp), **_counts(one),
-                 "first_keys": _first_keys(one)}
-                for one in history.revisions]}))
+                 "first_keys": _first_keys(one, changes)}
+                for one, changes in revisions]}))
             return
-        for one in history.revisions:
+        for one, changes in revisions:
             write_line(_heading(one.revision, one.stamp))
-            self._write_keys(one, _HISTORY_KEYS, "  ", f"; in all {_counts_text(one)}")
+            self._write_keys(one, len(changes) or _HISTORY_KEYS, "  ",
+                             f"; in all {_counts_text(one)}", changes)
         if history.compacted:
             report(f"Note: the history before revision {history.compacted} has been compacted")
         if not history.revisions:
@@ -177,11 +191,22 @@ class Display:
             report("Warning: history is not counted, because the store was compacted again and "
                    "again while it was read", "save a snapshot, and use `kvnode du --snapshot`")
 
-    def _write_keys(self, summary: Summary, count: int, indent: str = "", end: str = "") -> None:
-        for action, key in summary.first_keys[:count]:
+    def _write_keys(
+        self, summary: Summary, count: int, indent: str = "", end: str = "",
+        values: Sequence[Change] = (),
+    ) -> None:
+        for (action, key), change in zip_longest(summary.first_keys[:count], values):
             self._write_signed(_SIGNS[action], printable(key), indent)
+            if change:
+                if change.previous is None and action != "added":
+                    self._write_signed("-", "(the old value has been compacted)", f"{indent}    ")
+                self._write_values(change, f"{indent}    ")
         if summary.total > count:
             write_line(f"{indent}... and {summary.total - count:,} more{end}")
+
+    def _write_values(self, change: Change, indent: str) -> None:
+        for sign, text in _value_lines(change):
+            self._write_signed(sign, text, indent)
 
     def _write_signed(self, sign: str, text: str, indent: str = "") -> None:
         line = f"{indent}{sign} {text}"
@@ -192,6 +217,58 @@ class Display:
 def _heading(revision: int, stamp: Stamp | None) -> str:
     parts = (text(stamp) for text in (stamps.time_text, stamps.author_text, stamps.message_text))
     return "  ".join([f"revision {revision}", *filter(None, parts)])
+
+
+def _blame(stamp: Stamp | None) -> str:
+    return f"  (last changed {stamps.by_text(stamp)})" if stamp else ""
+
+
+def _plan_text(plan: Plan) -> str:
+    summary = plan.summary
+    return (f"{summary.added:,} to add, {summary.changed:,} to change, {summary.deleted:,} "
+            f"to delete, {plan.unchanged:,} unchanged; compared at revision {plan.revision}")
+
+
+def _comment_lines(plan: Plan, show_values: bool) -> Iterator[str]:
+    """Yields a diff in Markdown that fits into the comment of a pull request.
+
+    All text from the source or the store is in one code block, where links, HTML and mentions have
+    no effect. It can't end that block, because it never starts a line.
+    """
+    yield f"**{_plan_text(plan)}**"
+    warnings = [*plan.warnings, *(f"skipped {problem}" for problem in plan.skipped)]
+    lines = [f"! Warning: {_shortened(text)}" for text in warnings[-_COMMENT_WARNINGS:]]
+    if len(warnings) > _COMMENT_WARNINGS:
+        lines.append(f"! ... and {len(warnings) - _COMMENT_WARNINGS:,} more warnings")
+    size, unlisted = len("\n".join(lines).encode()), plan.summary.total
+    for entry in _comment_entries(plan, show_values):
+        size += len(entry.encode()) + 1
+        if size > _COMMENT_BYTES:
+            break
+        lines.append(entry)
+        unlisted -= 1
+    if lines:
+        yield from ("", "```diff", *lines, "```")
+    if unlisted:
+        yield f"\n**{unlisted:,} more not shown.** Without `-w markdown`, `kvnode diff` lists all."
+
+
+def _comment_entries(plan: Plan, show_values: bool) -> Iterator[str]:
+    """Yields the text of each change. New keys come last, so that they can't hide a deletion."""
+    for action in ("deleted", "changed", "added"):
+        for change, stamp in plan.stamped_changes(only=action):
+            lines = [f"{_SIGNS[action]} {_shortened(printable(change.key))}{_blame(stamp)}"]
+            values = [*_value_lines(change)] if show_values else []
+            lines += [f"    {sign} {_shortened(text)}"
+                      for sign, text in values[:_COMMENT_VALUE_LINES]]
+            if len(values) > _COMMENT_VALUE_LINES:
+                lines.append(f"    ... and {len(values) - _COMMENT_VALUE_LINES:,} more lines")
+            yield "\n".join(lines)
+
+
+def _shortened(text: str) -> str:
+    more = len(text) - _COMMENT_LINE_CHARACTERS
+    return f"{text[:_COMMENT_LINE_CHARACTERS]}... ({more:,} more characters)" if more > 0 else text
 
 
 def _report_leased(count: int) -> None:
@@ -246,14 +323,14 @@ def _value_lines(change: Change) -> Iterator[tuple[str, str]]:
 
 
 def _write_json_diff(plan: Plan, show_values: bool) -> None:
-    def row(change: Change) -> dict[str, str]:
-        fields = {"action": change.action, **_field("key", change.key)}
-        if show_values:
-            fields |= _field("previous", change.previous) | _field("value", change.value)
-        return fields
+    def row(change: Change, stamp: Stamp | None) -> dict[str, object]:
+        fields: dict[str, object] = {"action": change.action, **_field("key", change.key)}
+        if stamp:
+            fields["last_change"] = {"revision": change.mod_revision, **stamps.as_json(stamp)}
+        return fields | _value_fields(change if show_values else None)
 
     head = {"revision": plan.revision, **_counts(plan.summary), "unchanged": plan.unchanged}
-    _write_json_rows(head, "changes", map(row, plan.changes()))
+    _write_json_rows(head, "changes", starmap(row, plan.stamped_changes()))
 
 
 def _write_json_rows(head: dict[str, Any], name: str, rows: Iterable[object]) -> None:
@@ -279,8 +356,13 @@ def _field(name: str, data: bytes | None) -> dict[str, str]:
         return {f"{name}_b64": base64.b64encode(data).decode()}
 
 
-def _first_keys(summary: Summary) -> list[dict[str, str]]:
-    return [{"action": action, **_field("key", key)} for action, key in summary.first_keys]
+def _value_fields(change: Change | None) -> dict[str, str]:
+    return _field("previous", change.previous) | _field("value", change.value) if change else {}
+
+
+def _first_keys(summary: Summary, values: Sequence[Change] = ()) -> list[dict[str, str]]:
+    return [{"action": action, **_field("key", key), **_value_fields(change)}
+            for (action, key), change in zip_longest(summary.first_keys, values)]
 
 
 def _counts(summary: Summary) -> dict[str, int]:

@@ -42,5 +42,6 @@ class Pager:
             return self.first_page(start, end)
         if page.more:
             size = sum([len(stored.key) + len(stored.value) for stored in page.kvs])
+            size += sum([len(stored.stamp.message) for stored in page.kvs if stored.stamp])
             self._limit = min(limit * PAGE_BYTES // size + 1, 2 * limit, PAGE_KEYS_MAX)
         return page

@@ -13,7 +13,9 @@ The data flows through these modules:
     store_reader, comparison   read the store at one revision, and find the changes
     archives                   or read the past from an archive
     reversal                   or find the changes that undo some revisions
-    plans, deletions, writer   check the safeguards, and write the changes
+    plan_file, review          save a plan, and check later that the store is still the same
+    deletions, empty_files     refuse a prune that looks like an accident
+    plans, writer              run these safeguards, and write the changes
     lost_writes                find out what became of a write without a response
     revisions, stamps          list who changed what and when, and put that into words
     disk_usage                 `kvnode du`: find out what fills a prefix
@@ -30,13 +32,21 @@ from kvnode.pipeline.disk_usage import Size, Usage, usage
 from kvnode.pipeline.errors import ConflictError, OptionError, PipelineError, Problem, SourceError
 from kvnode.pipeline.exports import Exported, export
 from kvnode.pipeline.files import Files
-from kvnode.pipeline.plans import Plan, plan, plan_revert, plan_rollback, plan_since
-from kvnode.pipeline.revisions import History, Revision, blame, compare_revisions, history
+from kvnode.pipeline.plans import Plan, load_plan, plan, plan_revert, plan_rollback, plan_since
+from kvnode.pipeline.revisions import (
+    History,
+    Revision,
+    blame,
+    compare_revisions,
+    history,
+    history_values,
+)
 from kvnode.pipeline.sources import Store, Validated, validate
 
 __all__ = [
     "Change", "ConflictError", "Exported", "Files", "History", "OptionError", "PartialWriteError",
     "PipelineError", "Plan", "Problem", "Result", "Revision", "Size", "SourceError", "Store",
     "Summary", "UnknownOutcomeError", "Usage", "Validated", "blame", "compare_revisions", "export",
-    "history", "plan", "plan_revert", "plan_rollback", "plan_since", "usage", "validate",
+    "history", "history_values", "load_plan", "plan", "plan_revert", "plan_rollback", "plan_since",
+    "usage", "validate",
 ]

@@ -3,15 +3,18 @@
 from __future__ import annotations
 
 from dataclasses import dataclass, field
+from hashlib import sha256
 from typing import Literal
 
 import msgspec
 
 from kvnode.base.errors import KvnodeError, UncertainError
+from kvnode.client.results import KeyValue
 from kvnode.pipeline.keys import printable
 
 Action = Literal["added", "changed", "deleted"]
 FIRST_KEYS_MAX = 100
+_DIGEST_CHARACTERS = 6
 
 
 class Change(msgspec.Struct, array_like=True, frozen=True, gc=False):
@@ -66,6 +69,8 @@ class Result(Summary):
     """The revision before the first write. It equals `revision` if nothing was written."""
     prefix: bytes
     """The plan's prefix, or else the folder that holds all changes, if there is one."""
+    digest: str
+    """A short hash of the cluster's ID and of what was written, for `plan_revert`."""
     message_lost: bool = False
     """Whether changes were written without their message, because the server can't store one."""
 
@@ -79,6 +84,31 @@ def count_changes(summary: Summary, changes: list[Change]) -> None:
     summary.deleted += deleted
     room = FIRST_KEYS_MAX - len(summary.first_keys)
     summary.first_keys += [(change.action, change.key) for change in changes[:room]]
+
+
+def changes_between(
+    keys: list[bytes], before: dict[bytes, KeyValue], after: dict[bytes, KeyValue]
+) -> list[Change]:
+    """Returns the old and the new value of each key. A dictionary lacks the keys without one."""
+    return [Change(key, after[key].value if key in after else None,
+                   before[key].value if key in before else None) for key in keys]
+
+
+class Digest:
+    """Identifies what some revisions did. The writer and a later revert compute the same one."""
+
+    def __init__(self) -> None:
+        self._hashes: list[tuple[int, bytes]] = []
+
+    def add(self, revision: int, changes: list[Change]) -> None:
+        """Adds all changes of a revision, sorted by key. Revisions may come in any order."""
+        data = msgspec.msgpack.encode([(one.key, one.previous, one.value) for one in changes])
+        self._hashes.append((revision, sha256(data).digest()))
+
+    def text(self, cluster_id: int) -> str:
+        """Returns six hexadecimal digits."""
+        data = msgspec.msgpack.encode([cluster_id, sorted(self._hashes)])
+        return sha256(data).hexdigest()[:_DIGEST_CHARACTERS]
 
 
 class PartialWriteError(KvnodeError):

@@ -53,6 +53,8 @@ class Contents:
     """The files and folders that were named, with links resolved."""
     piped: bool = False
     """Whether a part came from a pipe, whose writer may have failed unnoticed."""
+    empty_files: dict[str, bytes] = field(default_factory=dict)
+    """The path of each empty file, and the key that its name stands for, or b"" for none."""
 
     def check_outside(self, path: str | os.PathLike[str], flag: str) -> None:
         """Raises PipelineError if the next run would read the output file `path` as its source."""
@@ -87,11 +89,16 @@ class Collector:
         self._spool = Spool(list[Record])
         self._runs: list[slice] = []
 
+    @property
+    def record_count(self) -> int:
+        """The number of records so far."""
+        return self._spool.item_count + len(self._run)
+
     def begin(self, file_name: str) -> None:
         """Starts the next file."""
         self.file_names.append(file_name)
         self.file = len(self.file_names) - 1
-        self._progress("reading", self._spool.item_count + len(self._run), None)
+        self._progress("reading", self.record_count, None)
 
     @contextmanager
     def parsing(self, data: bytes) -> Iterator[None]:
@@ -134,6 +141,11 @@ class Collector:
             self._run_bytes += size + _RECORD_OVERHEAD_BYTES
             if self._run_bytes > PIPELINE_RUN_BYTES:
                 self._end_run()
+
+    def mark_empty(self, name: bytes) -> None:
+        """Notes that the file is empty. `name` is where its keys would be, or b"" if anywhere."""
+        key = name and key_below(self.prefix, name)
+        self.contents.empty_files[self.file_names[self.file]] = key
 
     def reject(self, line: int, reason: str, text: bytes = b"") -> None:
         """Reports an invalid record. `reason` must not show its value."""

@@ -42,6 +42,11 @@ class Target:
     skip_existing: bool
 
 
+def existence_guards(changes: list[Change]) -> list[RangeGuard]:
+    """Without a guard, a Publish would put a key that someone has deleted meanwhile."""
+    return [RangeGuard(change.key, b"", 1) for change in changes if change.action == "changed"]
+
+
 def _sections(records: Spool[Record], target: Target, reader: StoreReader) -> Iterator[_Section]:
     """Yields at least one section. With prune, their ranges cover the whole prefix."""
     start, end = prefix_range(target.prefix)
@@ -83,7 +88,8 @@ class Comparison:
         self.summary = Summary()
         self.guards: list[RangeGuard] = []
         self.prunable = 0           # with prune: stored keys that are neither leased nor excluded
-        self.last_modified = 0      # the newest revision of a compared key
+        self._records = records
+        self._store = reader.client
         self._target = target
         self._guard_bytes = 0
         self._warned: dict[str, tuple[bytes, int]] = {}     # the first key, and how many more
@@ -95,11 +101,21 @@ class Comparison:
         if target.prune:
             self.guards.append(RangeGuard(*prefix_range(target.prefix), self.prunable))
         self.revision = reader.revision
+        self.cluster_id = reader.cluster_id
         self.unchanged = records.item_count - self.summary.added - self.summary.changed
 
-    def guards_of(self, changes: list[Change]) -> list[RangeGuard]:
-        """Returns the guards that any request with these changes needs, atomic or not."""
-        return []
+    def stored_keys(self) -> Iterator[KeyValue]:
+        """Reads the compared keys that exist once more, in order and with their stamps.
+
+        The comparison itself reads no stamps, because each key would repeat a whole message.
+        """
+        target, reader = self._target, StoreReader(self._store, self.revision, stamps=True)
+        for records, pages in _reading_ahead(_sections(self._records, target, reader)):
+            in_source = {record.key for record in records}
+            for stored in chain.from_iterable(pages):
+                if stored.key in in_source or (
+                        target.prune and not stored.lease and stored.key not in target.exclusions):
+                    yield stored
 
     def warnings(self) -> list[str]:
         """Names the keys of the source that seem to belong to someone else."""
@@ -138,9 +154,6 @@ class Comparison:
                     changes.append(Change(key, None, stored.value, stored.mod_revision))
                 else:
                     foreign.add(key)
-                    continue
-                if stored.mod_revision > self.last_modified:
-                    self.last_modified = stored.mod_revision
             self._add(changes)
             if target.prune:
                 self.prunable += len(covered)

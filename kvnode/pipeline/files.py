@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import re
 import sys
 from collections.abc import Iterable
 from itertools import chain
@@ -20,6 +21,8 @@ T = TypeVar("T")
 
 _STDIN = "-"
 _BUFFER_BYTES = 256 << 10
+_EMPTY = re.compile(rb"(?:\s|#[^\r\n]*|---|null)*+")
+"""What a program without any data writes, perhaps below a comment."""
 _TREES = ("yaml", "json", "toml")
 _DUMPS = {"consul": dumps.read_consul, "etcdctl": dumps.read_etcdctl}
 FORMATS = ("jsonl", *_TREES, "env", "properties", "files", *_DUMPS)
@@ -140,11 +143,16 @@ class _FileReader:
                 self._check_whole_file(data.removeprefix(detection.BOM), path, name)
             if files.strip_newline and data.endswith(b"\n"):
                 data = data[:-1].removesuffix(b"\r")
+            if not data:
+                out.mark_empty(os.fsencode(name))
             out.add(os.fsencode(name), data)
         elif data.startswith(detection.UTF16_BOMS):
             out.reject(1, "not UTF-8 text: save the file as UTF-8")
         elif format == "jsonl":
+            count_before = out.record_count
             jsonl.read_jsonl(chain([data.removeprefix(detection.BOM)], file), out)
+            if out.record_count == count_before:
+                out.mark_empty(b"")
         else:
             data = data.removeprefix(detection.BOM)
             with out.parsing(data):
@@ -158,6 +166,8 @@ class _FileReader:
         if self._shape.file_names is False:
             stem = ""
         folder = os.fsencode(stem + "/") if stem else b""
+        if _EMPTY.fullmatch(data):
+            out.mark_empty(os.fsencode(stem))
         if format in _DUMPS:
             _DUMPS[format](data, out)
         elif format == "env":

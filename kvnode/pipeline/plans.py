@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import os
 from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from dataclasses import replace
@@ -13,11 +12,20 @@ from kvnode.base.limits import REQUEST_BYTES_DEFAULT
 from kvnode.base.times import When
 from kvnode.client.client import Client
 from kvnode.client.messages import Data
+from kvnode.client.results import Stamp
 from kvnode.pipeline.archives import RecordedPast
-from kvnode.pipeline.changes import Change, PartialWriteError, Result, Summary, UnknownOutcomeError
+from kvnode.pipeline.changes import (
+    Action,
+    Change,
+    PartialWriteError,
+    Result,
+    Summary,
+    UnknownOutcomeError,
+)
 from kvnode.pipeline.collector import Collector, Contents
 from kvnode.pipeline.comparison import Comparison, Target
 from kvnode.pipeline.deletions import MaxDeletes, check_limit, check_prune
+from kvnode.pipeline.empty_files import check_empty_files, empty_file_warnings
 from kvnode.pipeline.errors import (
     ConflictError,
     OptionError,
@@ -29,12 +37,13 @@ from kvnode.pipeline.errors import (
 from kvnode.pipeline.exports import private_file
 from kvnode.pipeline.files import PathName
 from kvnode.pipeline.keys import Exclusions, as_folder, printable
+from kvnode.pipeline.plan_file import read_plan, write_plan
 from kvnode.pipeline.progress import Progress, no_progress
 from kvnode.pipeline.reversal import Reversal, Revisions, read_steps
-from kvnode.pipeline.saved_copy import SavedCopy
+from kvnode.pipeline.review import Review, review_of
 from kvnode.pipeline.schema import Schema
 from kvnode.pipeline.sources import Source, Store, read_source, read_store
-from kvnode.pipeline.store_reader import open_reader
+from kvnode.pipeline.store_reader import StoreReader, open_reader
 from kvnode.pipeline.writer import Writer, check_atomic_size
 
 RETRIES_MAX = 5
@@ -83,6 +92,19 @@ def plan(
     return Plan(client, contents, target, revision, progress)
 
 
+def load_plan(client: Client, path: PathName, *, progress: Progress = no_progress) -> Plan:
+    """Reads the file of `Plan.save`, and compares its source with the store again.
+
+    `apply` then writes exactly the saved changes, or nothing if the store has their result. It
+    raises ConflictError on another cluster, or if a compared key has changed, and so does `check`.
+    The saved deletions have passed their limit, so the default limit does not apply again.
+
+    Errors: PipelineError if the file is not a whole plan, OSError, and the client's errors.
+    """
+    contents, target, review = read_plan(path)
+    return Plan(client, contents, target, 0, progress, review=review)
+
+
 def plan_rollback(
     client: Client, *, prefix: Data, to: When, exclude: Data | Iterable[Data] = (),
     archive: RecordedPast | None = None, progress: Progress = no_progress,
@@ -124,20 +146,28 @@ def plan_since(
 
 def plan_revert(
     client: Client, revisions: Revisions, *, prefix: Data = "", exclude: Data | Iterable[Data] = (),
-    archive: RecordedPast | None = None, progress: Progress = no_progress,
+    digest: str | None = None, archive: RecordedPast | None = None,
+    progress: Progress = no_progress,
 ) -> Plan:
     """Plans to undo what some revisions did under a prefix. It touches no other keys.
 
     revisions: a number, a range, or several of them, such as `Result.revisions`.
+    digest: the `Result.digest` of the write to undo. It guards against a wrong cluster.
     archive: read the revisions there, and not in the store's own history.
     prefix, exclude, progress: as for `plan`. It needs read permission on the prefix.
 
     Errors: ConflictError if one of the keys has changed since. PipelineError if the revisions
-    changed no key, or the one before them is compacted. The client's errors.
+    changed no key, have another digest, or the one before them is compacted. The client's errors.
     """
     prefix = as_folder(prefix)
     target = Target(prefix, Exclusions(prefix, exclude), prune=False, skip_existing=False)
-    steps = read_steps(archive or client, revisions, target, progress)
+    steps, found = read_steps(archive or client, revisions, target, progress)
+    if digest is not None:
+        cluster_id = client.range(prefix or b"\0", count_only=True).header.cluster_id
+        if digest != found.text(cluster_id):
+            raise PipelineError(
+                "the digest differs, so this undo was made for another cluster or another change; "
+                "check --endpoints and the context. `kvnode history` shows what happened here")
     return Plan(client, steps, target, 0, progress, Reversal)
 
 
@@ -157,8 +187,10 @@ class Plan:
 
     def __init__(
         self, client: Client | RecordedPast, contents: Contents, target: Target, revision: When,
-        progress: Progress, comparing: type[Comparison] = Comparison,
+        progress: Progress, comparing: type[Comparison] = Comparison, review: Review | None = None,
     ) -> None:
+        self._review = review       # of a plan that was saved
+        self._is_past = bool(revision) or isinstance(client, RecordedPast)
         self._comparing = comparing
         self._client = client
         self._contents = contents
@@ -173,7 +205,8 @@ class Plan:
         self.result: Result | None = None
         self.leased = contents.leased
         self.skipped = contents.problems
-        self.warnings = contents.warnings + self._comparison.warnings()
+        self.warnings = [*contents.warnings, *self._comparison.warnings(),
+                         *empty_file_warnings(contents, self._comparison)]
 
     def __repr__(self) -> str:
         return f"<Plan for {printable(self.prefix)} at revision {self.revision}: {self.summary}>"
@@ -186,6 +219,39 @@ class Plan:
     def changes(self) -> Iterator[Change]:
         """Yields all changes, sorted by key."""
         return iter(self._comparison.changes)
+
+    def stamped_changes(self, only: Action | None = None) -> Iterator[tuple[Change, Stamp | None]]:
+        """Like `changes`, and reads who wrote each value that would be replaced or deleted.
+
+        only: yield only the changes with this action.
+
+        The stamp is None for a new key, on etcd, and in a comparison with the past.
+        Errors: PipelineError if `revision` has been compacted since, and the client's errors.
+        """
+        reader = None
+        if isinstance(self._client, Client) and not self._is_past:
+            reader = StoreReader(self._client, self.revision, keys_only=True, stamps=True)
+        for page in self._comparison.changes.pages():
+            changes = [change for change in page if only in (None, change.action)]
+            replaced = [change.key for change in changes if change.previous is not None]
+            found = reader.find(replaced) if reader else {}
+            for change in changes:
+                yield change, found[change.key].stamp if change.key in found else None
+
+    def save(
+        self, path: PathName, *, atomic: bool = True, max_deletes: MaxDeletes = None,
+        allow_empty_source: bool = False,
+    ) -> None:
+        """Checks the safeguards as `apply` does, and writes a file for `load_plan`.
+
+        The file has all values of the source, and hashes of the stored ones. Its mode is 0600.
+        Errors: PipelineError, OSError, and the client's errors. An older file then stays.
+        """
+        if self._is_past or self._comparing is Reversal:
+            raise OptionError("a revert or a comparison with the past can't be saved as a plan")
+        self._contents.check_outside(path, "--save")
+        self.check(atomic=atomic, max_deletes=max_deletes, allow_empty_source=allow_empty_source)
+        write_plan(path, self._contents, self._target, review_of(self._comparison))
 
     def save_skipped(self, path: PathName) -> None:
         """Lists `skipped` in a JSONL file with mode 0600.
@@ -208,7 +274,7 @@ class Plan:
     def apply(
         self, *, atomic: bool = True, max_deletes: MaxDeletes = None,
         allow_empty_source: bool = False, if_revision: int | None = None,
-        max_rate: float | None = None, save_previous: PathName | None = None, message: str = "",
+        max_rate: float | None = None, message: str = "",
     ) -> Result:
         """Writes the changes. If compared keys have changed, it compares again, up to five times.
 
@@ -219,10 +285,9 @@ class Plan:
             may delete a fifth of the keys, or up to 10 if half of them stay. From a pipe, none.
         allow_empty_source: let a source without any key prune the whole prefix.
         if_revision: write only if the compared keys are as they were at this revision. Pass
-            `plan.revision` to write exactly the changes of this plan, or none.
+            `plan.revision` to write exactly the changes of this plan, or none. The revision must
+            not be compacted yet, so use `save` for a review that takes long.
         max_rate: the most changes per second. It needs atomic=False.
-        save_previous: before the first write, export the prefix to this JSONL file, with mode 0600.
-            Without a prefix, the file gets the values that are replaced.
         message: why the change is made. Each new revision gets it, but see `Result.message_lost`.
 
         Errors: PartialWriteError if only some changes were written. UnknownOutcomeError if it is
@@ -237,16 +302,10 @@ class Plan:
                               "atomic import is a single write")
         comparison, earlier = self._comparison, Summary()
         writer = Writer(self._client, self._target.exclusions, self._progress, message)
-        copy = None
-        if save_previous is not None:
-            self._contents.check_outside(save_previous, "--save-previous")
-            copy = SavedCopy(os.fspath(save_previous), self._client, self._target, self._progress)
 
         def finish() -> Result:
             unchanged = self.unchanged if earlier.total else comparison.unchanged
-            self.result = writer.finish(self.prefix, comparison.revision, unchanged)
-            if copy:
-                copy.finish(self.result, atomic)
+            self.result = writer.finish(self.prefix, comparison, unchanged)
             return self.result
 
         try:
@@ -255,8 +314,6 @@ class Plan:
                     comparison, earlier = self._compare(), replace(writer.written)
                 self._check(comparison, atomic, max_deletes, allow_empty_source, if_revision,
                             earlier.deleted)
-                if copy and not earlier.total:
-                    copy.save(comparison)
                 with suppress(ConflictError):
                     if not atomic:
                         writer.write_in_batches(comparison, max_rate)
@@ -287,32 +344,30 @@ class Plan:
         allow_empty_source: bool, if_revision: int | None, deleted_before: int = 0,
     ) -> None:
         check_switches(atomic=atomic, allow_empty_source=allow_empty_source)
+        if self._review:
+            self._review.check(comparison, atomic)
         if if_revision is not None:
-            self._check_review(comparison, atomic, if_revision)
+            self._check_since(comparison, atomic, if_revision)
         deleted = deleted_before + comparison.summary.deleted
         existing = self._contents.records.item_count
         if self._target.prune:
             existing = deleted_before + comparison.prunable
+        if self._target.prune and not self._review:
+            check_empty_files(self._contents, comparison)
             check_prune(deleted, existing, self._contents, max_deletes, allow_empty_source)
         if max_deletes is not None:
             check_limit(deleted, existing, max_deletes)
         if atomic:
             check_atomic_size(comparison)
 
-    def _check_review(self, comparison: Comparison, atomic: bool, revision: int) -> None:
+    def _check_since(self, comparison: Comparison, atomic: bool, revision: int) -> None:
         check_revision("if_revision", revision)
         if revision < 1:
-            raise OptionError("--if-revision needs the revision that `kvnode diff` printed")
+            raise OptionError("if_revision must be a revision, such as `Plan.revision`")
         if revision == comparison.revision or not comparison.summary.total:
             return
         reviewed = self._comparison if revision == self.revision else self._compare(revision)
-        remaining = iter(reviewed.changes)      # both are sorted, so one pass is enough
-        same = all(change in remaining for change in comparison.changes)
-        if atomic:      # otherwise an interrupted run may have made some of the changes
-            same &= comparison.summary == reviewed.summary and comparison.last_modified <= revision
-        if not same:
-            raise ConflictError(f"the target has changed since revision {revision}; "
-                                "review a new `kvnode diff`, and use its revision")
+        review_of(reviewed).check(comparison, atomic)
 
 
 def _outcome(result: Result, planned: int) -> str:

@@ -16,13 +16,14 @@ import msgspec
 
 from kvnode.base.errors import CompactedError
 from kvnode.client.client import Client
-from kvnode.client.messages import RangeGuard, prefix_range
+from kvnode.client.messages import prefix_range
 from kvnode.client.results import Event, KeyValue
 from kvnode.pipeline.archives import Excerpt, RecordedPast
-from kvnode.pipeline.changes import Change
+from kvnode.pipeline.changes import Change, Digest, changes_between
 from kvnode.pipeline.collector import Collector, Contents, Record
-from kvnode.pipeline.comparison import Comparison, Target
-from kvnode.pipeline.errors import ConflictError, OptionError, PipelineError, check_revision
+from kvnode.pipeline.comparison import Comparison, Target, existence_guards
+from kvnode.pipeline.conflicts import Conflicts
+from kvnode.pipeline.errors import OptionError, PipelineError, check_revision
 from kvnode.pipeline.keys import printable
 from kvnode.pipeline.progress import Progress
 from kvnode.pipeline.spool import Spool
@@ -32,7 +33,6 @@ Revisions = int | Iterable[int | range]
 
 _State = tuple[bytes, int] | None
 """A key's value and lease, or None if the key does not exist."""
-_NAMED_KEYS_MAX = 20
 _LEASE_ENDED = "had a lease that has ended since, so its old value is not restored"
 
 
@@ -58,8 +58,11 @@ class _StepCollector(Collector):
 
 def read_steps(
     past: Client | RecordedPast, revisions: Revisions, target: Target, progress: Progress
-) -> Contents:
-    """Returns a record for each key of the target that the revisions changed."""
+) -> tuple[Contents, Digest]:
+    """Returns a record for each key of the target that the revisions changed, and their digest.
+
+    The digest includes excluded keys, so that --exclude can be added to a printed undo.
+    """
     ranges = _ranges(revisions)
     ends = [end for one in ranges for end in (one[0], one[-1])]
     first, last = min(ends), max(ends)
@@ -70,23 +73,27 @@ def read_steps(
               else past)
     for revision in (last, before_first):      # reports a future or a compacted revision
         StoreReader(client, revision, keys_only=True).find([target.prefix or b"\0"])
-    wanted = set(chain(*ranges))
+    wanted, digest = set(chain(*ranges)), Digest()
     collector = _StepCollector(target.prefix, progress)
     collector.begin("<history>")
     for revision, group in groupby(_events(client, target.prefix, first, last), _revision_of):
         if revision not in wanted:
             continue
-        after = {event.kv.key: _state(event.kv if event.type == "PUT" else None)
-                 for event in group if event.kv.key not in target.exclusions}
-        before = StoreReader(client, revision - 1).find(sorted(after))
-        for key, state in after.items():
-            collector.add_key(key, msgspec.msgpack.encode(_Step(_state(before.get(key)), state)))
+        events = {event.kv.key: event for event in group}
+        keys = sorted(events)
+        before = StoreReader(client, revision - 1).find(keys)
+        after = {key: event.kv for key, event in events.items() if event.type == "PUT"}
+        digest.add(revision, changes_between(keys, before, after))
+        for key in keys:
+            if key not in target.exclusions:
+                step = _Step(_state(before.get(key)), _state(after.get(key)))
+                collector.add_key(key, msgspec.msgpack.encode(step))
     contents = collector.finish()
     if not contents.records.item_count:
         where = f" under {printable(target.prefix)}" if target.prefix else ""
         raise PipelineError(f"there is nothing to revert: no key{where} was changed then; "
                             "`kvnode history` lists the revisions")
-    return contents
+    return contents, digest
 
 
 def _ranges(revisions: Revisions) -> list[range]:
@@ -130,19 +137,12 @@ class Reversal(Comparison):
         self, records: Spool[Record], target: Target, reader: StoreReader, progress: Progress
     ) -> None:
         self._has_ended = cache(lambda lease: reader.client.time_to_live(lease).ttl < 0)
-        self._conflicts: list[str] = []
-        self._conflict_count = 0
+        self._conflicts = Conflicts()
         super().__init__(records, target, reader, progress)
         self.unchanged = records.item_count - self.summary.total
-        if self._conflicts:
-            more = self._conflict_count - len(self._conflicts)
-            raise ConflictError("\n".join([
-                "these keys have changed since; revert the later changes first, or leave the keys "
-                "out with --exclude", *self._conflicts, *[f"... and {more:,} more"] * (more > 0)]))
-
-    def guards_of(self, changes: list[Change]) -> list[RangeGuard]:
-        """Without a guard, a Publish would put a key that someone has deleted meanwhile."""
-        return [RangeGuard(change.key, b"", 1) for change in changes if change.action == "changed"]
+        if self._conflicts.count:
+            raise self._conflicts.error("these keys have changed since; revert the later changes "
+                                        "first, or leave the keys out with --exclude")
 
     def _compare(self, records: list[Record], pages: Iterator[list[KeyValue]]) -> None:
         keys = {record.key for record in records}
@@ -151,7 +151,6 @@ class Reversal(Comparison):
         for record in records:
             key, step, stored = record.key, _decode_step(record.value), found.get(record.key)
             wanted, written_at = step.before, stored.mod_revision if stored else 0
-            self.last_modified = max(self.last_modified, written_at)
             if wanted and wanted[1] and self._has_ended(wanted[1]):
                 self._warn(key, _LEASE_ENDED)
                 wanted = None
@@ -161,10 +160,9 @@ class Reversal(Comparison):
                 value, lease = wanted or (None, 0)
                 previous = stored.value if stored else None
                 changes.append(Change(key, value, previous, written_at, lease))
-                continue
-            self._conflict_count += 1
-            if len(self._conflicts) < _NAMED_KEYS_MAX:
-                what = ("changed between the revisions" if step.disturbed
-                        else f"changed at revision {written_at}" if stored else "deleted")
-                self._conflicts.append(f"the key {printable(key)}: {what}")
+            elif step.disturbed:
+                self._conflicts.add(key, stored, "changed between the revisions")
+            else:
+                self._conflicts.add(key, stored)
         self._add(changes)
+        self.guards += existence_guards(changes)

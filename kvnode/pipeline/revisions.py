@@ -14,12 +14,12 @@ from kvnode.base.times import When, just_before
 from kvnode.client.client import Client
 from kvnode.client.messages import Data, as_bytes, key_range
 from kvnode.client.results import Event, KeyValue, Stamp
-from kvnode.pipeline.archives import Gap, Point, RecordedPast
-from kvnode.pipeline.changes import FIRST_KEYS_MAX, Action, Summary
+from kvnode.pipeline.archives import Excerpt, Gap, Point, RecordedPast
+from kvnode.pipeline.changes import FIRST_KEYS_MAX, Action, Change, Summary, changes_between
 from kvnode.pipeline.collector import Collector
 from kvnode.pipeline.comparison import Comparison, Target
 from kvnode.pipeline.errors import OptionError, PipelineError, check_when
-from kvnode.pipeline.keys import Exclusions, as_folder
+from kvnode.pipeline.keys import Exclusions, as_folder, common_length
 from kvnode.pipeline.progress import Progress, no_progress
 from kvnode.pipeline.sources import Store, read_store
 from kvnode.pipeline.stamps import UNKNOWN, author_text
@@ -96,6 +96,35 @@ def history(
                                     "so nothing is left of this period") from error
         else:
             return replace(found, compacted=compacted)
+
+
+def history_values(client: Client | RecordedPast, found: History) -> Iterator[list[Change]]:
+    """Yields a list for each revision of a history: its `first_keys` with old and new values.
+
+    At the oldest revision after a compaction, the old values are gone, and `previous` is None.
+    Errors: PipelineError after a further compaction, CallerError if the revisions span a gap of
+    an archive, and the client's errors.
+    """
+    if not found.revisions:
+        return
+    store: Client | Excerpt
+    if isinstance(client, RecordedPast):
+        numbers = [one.revision for one in found.revisions]
+        if any(gap.is_hole for gap in found.gaps):      # two timelines may share their numbers
+            raise PipelineError("values can't be read across a gap of the archive; choose a period "
+                                "with --timeline, --since or --until")
+        keys = [key for one in found.revisions for _, key in one.first_keys]
+        first, last = min(keys), max(keys)
+        store = client.excerpt(first[: common_length(first, last)], min(numbers) - 1, max(numbers))
+    else:
+        store = client
+    for one in found.revisions:
+        keys = [key for _, key in one.first_keys]
+        try:
+            before = StoreReader(store, one.revision - 1).find(sorted(keys))
+        except PipelineError:       # it has been compacted
+            before = {}
+        yield changes_between(keys, before, StoreReader(store, one.revision).find(sorted(keys)))
 
 
 def blame(

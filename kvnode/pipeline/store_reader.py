@@ -54,6 +54,7 @@ class StoreReader(Generic[_Store]):
         if revision < 0:
             raise OptionError(f"there is no revision {revision}: revisions start at 1")
         self.revision = revision
+        self.cluster_id = 0     # set by the first read
         self.client: _Store = client
         self._keys_only = keys_only
         self._serializable = serializable
@@ -96,10 +97,11 @@ class StoreReader(Generic[_Store]):
             if error.code == Code.COMPACTED:
                 raise PipelineError(
                     f"revision {self.revision} has been compacted, so it can no longer be read; "
-                    "use a later one, or import a copy that --save-previous made") from error
+                    "use a later one, or read it from an archive with --archive") from error
             if error.code == Code.FUTURE_REV:
                 raise PipelineError(f"revision {self.revision} does not exist yet; "
                                     "`kvnode history` lists the revisions") from error
             raise
         self.revision = self.revision or page.revision
+        self.cluster_id = page.header.cluster_id
         return page

@@ -1,7 +1,7 @@
 """Writes the changes of a comparison: in one request, or in many.
 
 A request is a Publish on kvnode, and a Txn on etcd. Either one is refused if a key that it changes
-has been put since the comparison.
+has been put or deleted since the comparison.
 
 Invariants:
   1. A change counts as unknown from before it is sent until its outcome is certain. So no error or
@@ -35,8 +35,8 @@ from kvnode.base.errors import (
 from kvnode.client.client import Client
 from kvnode.client.conditions import delete, mod_revision, put
 from kvnode.client.messages import RangeGuard
-from kvnode.pipeline.changes import Change, Result, Summary, count_changes
-from kvnode.pipeline.comparison import Comparison
+from kvnode.pipeline.changes import Change, Digest, Result, Summary, count_changes
+from kvnode.pipeline.comparison import Comparison, existence_guards
 from kvnode.pipeline.errors import ConflictError, PipelineError
 from kvnode.pipeline.keys import Exclusions, common_length
 from kvnode.pipeline.lost_writes import find_write
@@ -70,6 +70,7 @@ class Writer:
         self.doubt: UncertainError | None = None    # why an outcome has stayed unknown
         self._unknown = 0
         self._revisions: list[int] = []
+        self._digest = Digest()
         self._outer_keys: list[bytes] = []      # the first and last of each request
         self._client = client
         self._exclusions = exclusions
@@ -79,7 +80,7 @@ class Writer:
         self._finished = False
         self._lock = Lock()
 
-    def finish(self, prefix: bytes, compared_at: int, unchanged: int) -> Result:
+    def finish(self, prefix: bytes, comparison: Comparison, unchanged: int) -> Result:
         """Returns what has been written. No write starts after this."""
         with self._lock:
             self._finished = True
@@ -88,16 +89,17 @@ class Writer:
             start = first[:common_length(first, last)]
             return Result(
                 **vars(deepcopy(self.written)), unchanged=unchanged, unknown=self._unknown,
-                revisions=revisions, revision=revisions[-1] if revisions else compared_at,
-                previous_revision=revisions[0] - 1 if revisions else compared_at,
+                revisions=revisions, revision=revisions[-1] if revisions else comparison.revision,
+                previous_revision=revisions[0] - 1 if revisions else comparison.revision,
                 prefix=prefix or start[: start.rfind(b"/") + 1],
+                digest=self._digest.text(comparison.cluster_id),
                 message_lost=bool(self._message and revisions and not self._can_publish))
 
     def write_atomically(self, comparison: Comparison) -> None:
         """Writes all changes in one revision."""
         self._progress("writing", 0, comparison.summary.total)
         try:
-            self._write(list(comparison.changes), comparison, comparison.guards)
+            self._write(list(comparison.changes), comparison.revision, comparison.guards)
         except RequestError as error:
             if not _is_too_large(error):
                 raise
@@ -138,18 +140,15 @@ class Writer:
     def _write_or_split(self, changes: list[Change], comparison: Comparison) -> None:
         """A server does not tell its limits, so a batch that it refuses is cut in half."""
         try:
-            self._write(changes, comparison)
+            self._write(changes, comparison.revision, existence_guards(changes))
         except RequestError as error:
             if len(changes) == 1 or not _is_too_large(error):
                 raise
             self._write_or_split(changes[: len(changes) // 2], comparison)
             self._write_or_split(changes[len(changes) // 2 :], comparison)
 
-    def _write(
-        self, changes: list[Change], comparison: Comparison, guards: Sequence[RangeGuard] = ()
-    ) -> None:
+    def _write(self, changes: list[Change], compared_at: int, guards: Sequence[RangeGuard]) -> None:
         """Writes changes in one revision, and records the outcome."""
-        compared_at, guards = comparison.revision, [*guards, *comparison.guards_of(changes)]
         with self._lock:
             if self._finished:
                 return
@@ -188,6 +187,7 @@ class Writer:
         with self._lock:
             if revision:
                 self._revisions.append(revision)
+                self._digest.add(revision, changes)
                 self._outer_keys += changes[0].key, changes[-1].key
                 count_changes(self.written, changes)
             self._unknown -= len(changes)
@@ -206,10 +206,11 @@ class Writer:
         deletes = [change.key for change in changes if change.value is None]
         leases = {change.key: change.lease for change in changes if change.lease}
         if self._can_publish:
+            has_ranges = any(guard.range_end for guard in guards)
             try:
                 return self._client.publish(
                     puts, deletes, compared_at=compared_at, guards=guards, leases=leases,
-                    excluded=self._exclusions.patterns if guards else (), message=self._message
+                    excluded=self._exclusions.patterns if has_ranges else (), message=self._message
                 ).last_revision
             except RequestError as error:
                 if error.code == Code.CONFLICT:

@@ -117,6 +117,7 @@ def test_history_and_export_need_no_cluster(
 
     assert history("--prefix=/shop/") == [fourth, second, first]
     assert history("/shop/a") == [fourth, first]
+    assert '- "1"\n      + "4"\n' in kvnode("history", NO_CLUSTER, "/shop/a", "--show-values")
     assert history("--prefix=/shop/", "--since", at(2), "--until", at(3.9)) == [second]
     assert history("--prefix=/shop/", "--since", second, "--limit=1") == [fourth]
     assert history("--until", at(-1)) == history("--since", at(5)) == history("--author=bob") == []
@@ -147,7 +148,7 @@ def test_a_rollback_after_a_compaction_touches_only_its_prefix(
     assert "- /shop/a\n" in kvnode("diff", "--prefix=/shop/", status=1)
     (tmp_path / "a.env").write_text("a=1\n")
     kvnode("diff", tmp_path / "a.env", "--prefix=/shop/", "--at", at(0), "--prune", NO_CLUSTER)
-    assert "+ /shop/a\n~ /shop/b\n- /shop/new\n" in kvnode("rollback", *words, "--dry-run")
+    assert "1 to add, 1 to change, 1 to delete" in kvnode("rollback", *words, "--dry-run")
     assert "would be deleted" in kvnode("rollback", *words, "--max-deletes=0", status=1)
     assert "needs a --prefix" in kvnode("rollback", "--at", at(1), status=128)
     assert "a revision or a time for --at" in kvnode("rollback", "--prefix=/shop/", status=128)
@@ -171,7 +172,7 @@ def test_a_revert_compares_states_so_it_works_on_a_restored_cluster(
     client.revoke(ends)
     recording.catch_up(ms(1))
     client.compact(client.put("/shop/b", "2").revision)
-    assert "/shop/b: changed at" in kvnode("revert", mistake, "--prefix=/shop/", status=1)
+    assert "/shop/b: created at" in kvnode("revert", mistake, "--prefix=/shop/", status=1)
     assert "lease that has ended" in kvnode("revert", mistake, "--prefix=/shop/", "--exclude=b")
     assert stored(client) == {"/shop/a": "1", "/shop/b": "2", "/shop/lives": "1"}
     assert client.get("/shop/lives").lease == lives

@@ -184,7 +184,7 @@ def test_etcdctl_commands_keep_their_rules(bare: Run) -> None:
     ("revert 5m", "`kvnode rollback --prefix PREFIX --at WHEN`"),
     ("revert --rev 3", "`kvnode revert REVISION`"),
     ("diff --since 5m", "mean --at?"),
-    ("diff -o json", "mean --write-out?"),
+    ("diff -o json", "--write-out FORMAT"),
     ("diff - --prune", "needs a --prefix"),
     ("diff - --format manifests", "unknown format"),
     ("diff - --documents all --documents 1", "such as 1,3"),

@@ -41,3 +41,23 @@ def store(
     with kvnode.connect(url, timeout=60) as client:
         client.delete("", prefix=True)
         yield StoreUnderTest(url, client, capfd, request.param == "etcd")
+
+
+@pytest.fixture
+def with_users(store: StoreUnderTest) -> Iterator[None]:
+    """`writer` and `reader` may use /a/, /c/ and the key /d, but not the key /b/x between them."""
+    client = store.client
+    client.put("/b/x", "1")
+    for name, permission in {"root": "READ", "writer": "READWRITE", "reader": "READ"}.items():
+        client.user_add(name, "secret")
+        client.role_add(name)
+        client.user_grant_role(name, name)
+        for key in ("/a/", "/c/", "/d"):
+            client.role_grant_permission(name, permission, key, prefix=key.endswith("/"))
+    client.auth_enable()
+    yield
+    with kvnode.connect(store.url, user="root", password="secret") as root:
+        root.auth_disable()
+    for name in ("root", "writer", "reader"):
+        client.user_delete(name)
+        client.role_delete(name)

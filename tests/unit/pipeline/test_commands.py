@@ -6,7 +6,6 @@ import json
 import os
 import re
 import sys
-from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
@@ -32,8 +31,10 @@ def test_diff_import_and_undo(store: StoreUnderTest) -> None:
     write_files(".", {"a.yml": "password: new-secret\nport: 80"})
     keys = "- /app/gone\n~ /app/password\n+ /app/port\n"
     diff = f"{keys}1 to add, 1 to change, 1 to delete, 0 unchanged; compared at revision {start}\n"
-    assert store.run("diff a.yml --prefix /app --prune", 1) == diff
-    assert store.run("import a.yml --prefix /app --prune --dry-run") == diff
+    printed = store.run("diff a.yml --prefix /app --prune", 1)
+    blame = r"  \(last changed by 127.0.0.1 \(unverified\), [-0-9: ]+ UTC\)"
+    assert re.subn(blame, "", printed) == (diff, 0 if store.is_etcd else 2)
+    assert store.run("import a.yml --prefix /app --prune --dry-run") == printed
     printed = store.run("import a.yml --prefix /app --prune")
     assert printed.startswith(
         f"{keys}1 added, 1 changed, 1 deleted, 0 unchanged; revision {start + 1}\n")
@@ -95,8 +96,8 @@ def test_an_invalid_source_writes_nothing_and_leaves_no_state(store: StoreUnderT
      "127.0.0.1:1"),
     ("import 8.env --format csv", 128, "unknown format"),
     ("import 8.env --max-rate 5", 128, "--no-atomic"),
-    ("import 8.env --save-previous typo/copy", 6, "typo"),
-    ("import 8.env --save-previous copy.json", 128, ".jsonl"),
+    ("diff 8.env --save typo/plan", 2, "typo"),
+    ("import --plan typo", 6, "typo"),
     ("export --prefix /p/ --format files -o .", 128, "new or empty folder"),
     ("rollback --at 1", 128, "needs a --prefix"),
     ("rollback --prefix /p/", 128, "--at"),
@@ -145,9 +146,8 @@ def test_a_forgotten_source_is_not_an_empty_one(store: StoreUnderTest) -> None:
 
 def test_an_excluded_key_that_is_replaced_can_be_restored(store: StoreUnderTest) -> None:
     store.put({"/p/k0": "old", "/p/k1": "old"})
-    printed = store.run("import - --format env --prefix /p/ --exclude k0 --save-previous copy",
-                        stdin=env(2))
-    store.run("import copy --prefix /p/ --exclude k0 --prune")
+    printed = store.run("import - --format env --prefix /p/ --exclude k0", stdin=env(2))
+    store.undo(printed)
     assert store.contents() == {"/p/k0": "old", "/p/k1": "old"}
     assert "Warning: /p/k0: excluded" in printed
 
@@ -182,15 +182,6 @@ def test_skipped_records_leave_no_file_in_the_source(store: StoreUnderTest) -> N
     assert os.listdir() == ["a.env"]
 
 
-@on_one_store
-@pytest.mark.parametrize("paths", ["c/a.jsonl --save-previous ./c/a.jsonl",
-                                   "c --override --save-previous c/old.jsonl"])
-def test_the_saved_copy_never_becomes_the_source(store: StoreUnderTest, paths: str) -> None:
-    write_files("c", {"a.jsonl": '{"key":"a","value":"new"}'})
-    assert "outside the source" in store.refused(f"import {paths} --prefix /p/", 128)
-    assert os.listdir("c") == ["a.jsonl"] and "new" in Path("c/a.jsonl").read_text()
-
-
 def test_skip_existing_keeps_an_operators_value(store: StoreUnderTest) -> None:
     store.put({"k0": "tuned"})
     store.run("import - --format env --skip-existing", stdin=env(2))
@@ -201,10 +192,12 @@ def test_skip_existing_keeps_an_operators_value(store: StoreUnderTest) -> None:
 def test_values_are_shown_only_on_request(store: StoreUnderTest) -> None:
     store.put({"port": "80"})
     write_files(".", {"a.yml": "port: '80 '"})
-    assert '~ port\n    - "80"\n    + "80 "\n' in store.run("diff a.yml --show-values", 1)
+    assert ' UTC)\n    - "80"\n    + "80 "\n' in store.run("diff a.yml --show-values", 1)
+    [last] = json.loads(store.run("blame -w json"))["keys"]
+    del last["key"]
     assert json.loads(store.run("diff a.yml -w json", 1)) == {
         "revision": store.revision, "added": 0, "changed": 1, "deleted": 0, "unchanged": 0,
-        "changes": [{"action": "changed", "key": "port"}]}
+        "changes": [{"action": "changed", "key": "port", "last_change": last}]}
     [change] = json.loads(store.run("diff a.yml -w json --show-values", 1))["changes"]
     assert (change["previous"], change["value"]) == ("80", "80 ")
 
@@ -227,8 +220,8 @@ def test_history_rollback_and_compaction(store: StoreUnderTest) -> None:
     write_files(".", {"1.env": env(5), "2.env": env(7, "2")})
     store.run("import 1.env --prefix /h/")
     first = store.contents()
-    for _ in range(2):      # the second run must keep the copy
-        store.run("import 2.env --prefix /h/ --save-previous copy.jsonl")
+    store.run("export --prefix /h/ -o copy.jsonl")
+    store.run("import 2.env --prefix /h/")
     assert "2 of 7" in store.refused(f"rollback --prefix /h/ --at {start + 1} --max-deletes 1")
     store.client.delete("/h/k0")
     store.put({"/h2": "1"})
@@ -255,42 +248,17 @@ def test_a_change_beyond_etcds_limits_needs_no_atomic(store: StoreUnderTest) -> 
         assert store.contents() == {}
 
 
-@pytest.fixture
-def with_users(store: StoreUnderTest) -> Iterator[None]:
-    """`writer` and `reader` may use /a/, /c/ and the key /d, but not the key /b/x between them."""
-    client = store.client
-    client.put("/b/x", "1")
-    for name, permission in {"root": "READ", "writer": "READWRITE", "reader": "READ"}.items():
-        client.user_add(name, "secret")
-        client.role_add(name)
-        client.user_grant_role(name, name)
-        for key in ("/a/", "/c/", "/d"):
-            client.role_grant_permission(name, permission, key, prefix=key.endswith("/"))
-    client.auth_enable()
-    yield
-    with kvnode.connect(store.url, user="root", password="secret") as root:
-        root.auth_disable()
-    for name in ("root", "writer", "reader"):
-        client.user_delete(name)
-        client.role_delete(name)
-
-
 @pytest.mark.usefixtures("with_users")
 def test_permission_on_the_imported_keys_is_enough(store: StoreUnderTest) -> None:
     for value in "12":
         write_files(".", {"a.yml": f"a: {{x: 1, y: {value}}}\nc: {{x: 1, y: 1}}\nd: {value}"})
-        store.run("diff a.yml --prefix / --user reader:secret", 1)
+        store.run("diff a.yml --prefix / --user reader:secret --save plan", 1)
         assert "permission denied" in store.run("import a.yml --prefix / --user reader:secret", 1)
-        store.run("import a.yml --prefix / --user writer:secret")
+        store.run("import --plan plan --user writer:secret")
         store.run("diff a.yml --prefix / --user reader:secret")
     printed = store.run("import a.yml --prefix /a/ --prune --max-deletes 2 --user writer:secret")
     assert "secret" not in printed
     store.undo(printed + " --password secret")
-    Path("copy").write_text("older")
-    store.run("import a.yml --prefix /a/ --save-previous copy --user reader:secret", 1)
-    assert Path("copy").read_text() == "older" and sorted(os.listdir()) == ["a.yml", "copy"]
-    store.run("import a.yml --prefix /a/ --save-previous copy --user writer:secret")
-    assert '"key"' in Path("copy").read_text() and sorted(os.listdir()) == ["a.yml", "copy"]
     assert "  + /c/x\n  + /c/y\n" in store.run("history --prefix /c/ --user reader:secret")
     assert "permission denied" in store.run("history --prefix /b/ --user reader:secret", 1)
 
@@ -327,13 +295,6 @@ def test_export_into_the_current_folder(store: StoreUnderTest) -> None:
     store.put({"/e/a/b": "1"})
     store.run("export --prefix /e/ --format files -o .")
     assert os.listdir() == ["a"] and Path("a/b").read_text() == "1"
-
-
-@on_one_store
-def test_without_a_prefix_the_replaced_values_are_saved(store: StoreUnderTest) -> None:
-    store.put({"k0": "old", "other": "1"})
-    store.run("import - --format env --save-previous copy", stdin=env(2))
-    assert Path("copy").read_text() == '{"key":"k0","value":"old"}\n' and mode("copy") == 0o600
 
 
 @on_one_store

@@ -204,8 +204,8 @@ def test_a_conflict_after_a_write_is_not_a_refusal(store: StoreUnderTest) -> Non
     store.put(STORED)
     write_files(".", FILES)
     with losing(store, Loss("nothing", meanwhile=lambda one: one.put("/p/c", "theirs"))) as url:
-        flags = f"--if-revision {store.revision} --endpoints {url}"
-        store.run(f"{WRITES['batches'][0]} {flags}", PARTIAL)
+        store.run("diff mixed.env --prefix /p/ --prune --save plan", 1)
+        store.run(f"import --plan plan --no-atomic --endpoints {url}", PARTIAL)
 
 
 @on_one_store
@@ -253,20 +253,3 @@ def test_make_mirror_says_where_it_stopped(store: StoreUnderTest, what: str, sta
         printed = store.run(f"{words} {url}", status)
     assert f"--rev {second + (status == PARTIAL)}" in printed and "nothing was" not in printed
     assert "/n/a" in store.contents() and "/n/c" not in store.contents()
-
-
-@on_one_store
-@pytest.mark.parametrize("atomic", [True, False])
-@pytest.mark.parametrize("error", [RequestError(Code.NO_SPACE), RequestError(Code.CONFLICT),
-                                   UncertainError("lost")])
-def test_a_failed_import_keeps_the_last_saved_copy(
-    store: StoreUnderTest, atomic: bool, error: Exception, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    store.put({"a": "0"})
-    Path("copy").write_text("older")
-    fail_writes(monkeypatch, *[error] * 9)
-    with pytest.raises(kvnode.KvnodeError):
-        pipeline.plan(store.client, {"a": "1"}).apply(atomic=atomic, save_previous="copy")
-    assert {path.name: path.read_text() for path in Path().iterdir()} == (
-        {"copy.~1~": "older", "copy": '{"key":"a","value":"0"}\n'}
-        if isinstance(error, UncertainError) else {"copy": "older"})

@@ -227,11 +227,67 @@ def test_a_key_is_not_taken_for_an_unchanged_folder(store: StoreUnderTest) -> No
     ("rollback --prefix /t --at ''", "must be a revision, a time"),
     ("export --at -1", "revisions start at 1"),
     ("history --since -1", "revisions start at 1"),
-    (f"import - -m {'ä' * 513}", "at most 1,024 bytes"),
-    ("import - -m \udcff", "UTF-8"),
-], ids=range(6))
+], ids=range(4))
 def test_mistakes(store: StoreUnderTest, command: str, text: str) -> None:
     assert text in store.refused(command, 128, stdin='{"key": "a", "value": "1"}')
+
+
+@on_one_store
+@pytest.mark.parametrize(("message", "stored"), [
+    ("ä" * 512, "ä" * 512), ("ä" * 513, "ä" * 510 + "..."), ("a\udcff", "a\ufffd")], ids=range(3))
+def test_no_commit_message_fails_a_job(store: StoreUnderTest, message: str, stored: str) -> None:
+    printed = store.run(f"import - -m {message}", stdin='{"key": "a", "value": "1"}')
+    assert stamp_of(store.client, "a").message == stored
+    assert ("shortened" in printed) == stored.endswith("...")
+
+
+def test_a_message_changes_nothing_else_about_put_and_del(store: StoreUnderTest) -> None:
+    def run(flag: str) -> list[object]:
+        return [(re.sub("Warning: the message .*\n", "", store.run(f"{command} {flag}", status)),
+                 [(kv.key, kv.value, kv.lease) for kv in store.client.range("", prefix=True).kvs])
+                for command, status in commands.items()]
+
+    lease = f"--lease {store.client.grant(600).id:x}"
+    commands = {
+        "put a --ignore-value": 1, "put a 1 --lease 1": 1, "put '' 1": 1, "del ''": 1, "del a": 0,
+        "put a 1 --prev-kv": 0, f"put a --ignore-value {lease}": 0, "put ab ''": 0, "put b 1": 0,
+        "put a 2 --ignore-lease --prev-kv": 0, f"put a 3 --ignore-lease {lease}": 1, "put c 1": 0,
+        "del a --prefix": 0, "del b --prev-kv": 0, "del '' --from-key": 0}
+    plain, start = run(""), store.revision + 1
+    assert run("-m why") == plain
+    assert [one["message"] for one in listed(store, f"--since {start}")] == (
+        [None if store.is_etcd else "why"] * 9)
+    assert ("not stored" in store.run("put a 1 -m why")) == store.is_etcd
+    assert "can't have -m" in store.refused("txn", 3, stdin="\nput a 1 -m why\n\n\n")
+
+
+@on_one_store
+def test_del_with_a_message_includes_a_key_that_has_just_appeared(
+    store: StoreUnderTest, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def interfere(*args: Any, **options: Any) -> Any:
+        monkeypatch.setattr(kvnode.Client, "publish", publish)
+        store.put({"a2": "1"})
+        return publish(*args, **options)
+
+    publish = kvnode.Client.publish
+    store.put({"a1": "1"})
+    monkeypatch.setattr(kvnode.Client, "publish", interfere)
+    assert store.run("del a --prefix -m why") == "2\n"
+
+
+def test_history_shows_values_on_request(store: StoreUnderTest) -> None:
+    store.put({"/v/a": "gone"})
+    store.client.compact(store.client.put("/v/a", "one").revision)
+    store.client.txn(then=[kvnode.put("/v/b", ""), kvnode.put("/v/a", "two\x1b")])
+    store.client.delete("/v/a")
+    assert "two" not in store.run("history /v/a") + store.run("history /v/a -w json")
+    assert re.findall("^ +(.*)", store.run("history /v/a --show-values"), re.M) == [
+        "- /v/a", r'- "two\x1b"', "~ /v/a", '- "one"', r'+ "two\x1b"',
+        "~ /v/a", "- (the old value has been compacted)", '+ "one"']
+    assert listed(store, "--prefix /v --show-values")[1]["first_keys"] == [
+        {"action": "added", "key": "/v/b", "value": ""},
+        {"action": "changed", "key": "/v/a", "previous": "one", "value": "two\x1b"}]
 
 
 @on_kvnode
@@ -291,7 +347,7 @@ def test_on_etcd_all_is_unknown(store: StoreUnderTest) -> None:
     write_files(".", {"1.env": "a=1"})
     assert "Warning: the message is not stored" in store.run("import 1.env --prefix /e -m why")
     heading = f"revision {store.revision}  unknown  unknown\n"
-    assert store.run("history --prefix /e") == f"{heading}  + /e/a\n"
+    assert store.run("history --prefix /e").endswith(f"{heading}  + /e/a\n")
     assert store.run("blame --prefix /e") == f"/e/a  {heading}"
     (one,) = listed(store, "--prefix /e")
     assert (one["time"], one["author"], one["author_kind"]) == (None, None, "unknown")

@@ -262,14 +262,12 @@ def test_the_same_call_completes_an_interrupted_import(store: StoreUnderTest) ->
             raise KeyboardInterrupt
 
     store.put(STORED)
-    options = {"atomic": False, **ANY, "if_revision": store.revision, "save_previous": "old"}
+    options = {"atomic": False, **ANY, "if_revision": store.revision}
     with pytest.raises(KeyboardInterrupt):
         plan_prune(store, progress=interrupt).apply(**options)
     assert store.contents() == STORED | PUBLISHED, "deletions come last"
     assert plan_prune(store).apply(**options).total == 1
     assert store.contents() == PUBLISHED
-    pipeline.plan(store.client, "old.~1~", prefix="/p/", prune=True).apply(**ANY)
-    assert store.contents() == STORED
 
 
 @on_one_store

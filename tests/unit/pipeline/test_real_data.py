@@ -33,8 +33,9 @@ def run_all_commands(
     imported, revision = store.contents(), store.revision
     store.run(f"export --prefix {prefix} -o export.jsonl")
     edit()
-    assert "0 to add, 1 to change, 1 to delete" in store.run(f"diff {source} {target}", 1)
-    store.run(f"import {source} {target} --if-revision {revision}")
+    printed = store.run(f"diff {source} {target} --save plan", 1)
+    assert "0 to add, 1 to change, 1 to delete" in printed
+    store.run("import --plan plan")
     assert "1 to add, 1 to change, 0 to delete" in store.run(f"diff export.jsonl {target}", 1)
     store.run(f"rollback --prefix {prefix} --at {revision}")
     store.run(f"diff export.jsonl {target}")

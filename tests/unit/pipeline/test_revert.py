@@ -19,7 +19,7 @@ SOURCE = "added=new\nchanged=new\nsame=1"
 def test_the_undo_leaves_what_others_wrote_since(store: StoreUnderTest) -> None:
     store.put(STORED)
     printed = store.run(IMPORT, stdin=SOURCE)
-    assert printed.endswith(f"To undo: kvnode revert {store.revision} --prefix /p/\n")
+    assert f"To undo: kvnode revert {store.revision} --prefix /p/ --digest " in printed
     theirs = {"/p/team/a": "1", "/p/same": "2"}
     store.put(theirs)
     imported = store.contents()
@@ -33,7 +33,7 @@ def test_the_undo_leaves_what_others_wrote_since(store: StoreUnderTest) -> None:
 
 def test_keys_without_a_common_folder(store: StoreUnderTest) -> None:
     printed = store.run("import - --format env", stdin="a=1\nb=1")
-    assert printed.endswith(f"To undo: kvnode revert {store.revision}\n")
+    assert f"To undo: kvnode revert {store.revision} --digest " in printed
     store.put({"c": "1"})
     store.undo(printed)
     assert store.contents() == {"c": "1"}
