@@ -3,15 +3,15 @@
 from __future__ import annotations
 
 import subprocess
-from pathlib import Path
 
 import pytest
 
 from tests.deploy.programs import program
+from tests.support.paths import ROOT
 
-WORKFLOWS = Path(__file__).resolve().parents[2] / ".github/workflows"
+WORKFLOWS = [*(ROOT / ".github/workflows").iterdir(), ROOT / "examples/github_actions.yml"]
 
 
 @pytest.mark.deploy
 def test_actionlint_accepts_the_workflows() -> None:
-    subprocess.run([program("actionlint"), *WORKFLOWS.iterdir()], check=True)
+    subprocess.run([program("actionlint"), *WORKFLOWS], check=True)

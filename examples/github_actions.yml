@@ -1,0 +1,137 @@
+# Publishes the folder config/ of a repository to /shop/. Save it as .github/workflows/config.yml.
+#
+#   a pull request    validates the files, saves a plan, and shows it in a comment
+#   its merge         publishes that plan, or fails if the store has changed since
+#   every night       fails if the store differs from the files
+#
+# Set these up first:
+#
+#   users             ci-read may read /shop/, and ci-write may also write it
+#   variables         KVNODE_ENDPOINTS, which the runner must reach; KVNODE_CA, the CA's certificate;
+#                     KVNODE_WHEEL, the URL of the file from `make wheel`, built with Python 3.13
+#   a secret          READ_PASSWORD
+#   an environment    production, which only main may use, with the secret WRITE_PASSWORD
+#   a rule for main   requires a review, the check "plan", and a branch that is up to date
+#
+# WHO CAN READ THE PLAN: everyone who can read this repository, because the plan is an artifact. In a
+# public repository, that is everyone with an account. It holds all values of the files, including
+# any that you decrypt here. It also holds hashes of the stored values, which give away a weak
+# password. The comment has only keys and authors. Whoever can push a branch can read /shop/ itself,
+# with READ_PASSWORD. A pull request from a fork gets no secrets, so its check fails.
+#
+# If "publish" refuses the plan, open a new pull request. An empty commit is enough.
+name: Configuration
+
+on:
+  pull_request:
+    branches: [main]
+  push:
+    branches: [main]
+  schedule:
+    - cron: "17 3 * * *"
+
+permissions:
+  contents: read
+
+defaults:
+  run:
+    shell: bash
+
+env:
+  KVNODE_ENDPOINTS: ${{ vars.KVNODE_ENDPOINTS }}
+  CA: ${{ vars.KVNODE_CA }}
+  WHEEL: ${{ vars.KVNODE_WHEEL }}
+  GH_REPO: ${{ github.repository }}
+
+jobs:
+  plan:
+    if: github.event_name == 'pull_request'
+    runs-on: ubuntu-24.04
+    timeout-minutes: 15
+    concurrency:      # the last comment must belong to the last plan
+      group: plan-${{ github.ref }}
+      cancel-in-progress: true
+    permissions:
+      contents: read
+      pull-requests: write
+    steps:
+      - &checkout
+        uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+      - &python
+        uses: actions/setup-python@v6
+        with:
+          python-version: "3.13"
+      - &install
+        name: Install kvnode
+        run: |
+          pip install "kvnode[import] @ $WHEEL"
+          echo "$CA" > "$RUNNER_TEMP/ca.pem"
+          echo "KVNODE_CACERT=$RUNNER_TEMP/ca.pem" >> "$GITHUB_ENV"
+      - name: Validate
+        run: kvnode validate config/
+      - name: Plan
+        env: &reader
+          KVNODE_USER: ci-read
+          KVNODE_PASSWORD: ${{ secrets.READ_PASSWORD }}
+        run: |        # status 1 means that there are changes
+          kvnode diff config/ --prefix /shop/ --prune --save "$RUNNER_TEMP/shop.plan" \
+            -w markdown > "$RUNNER_TEMP/comment.md" || test $? = 1
+      # The name ties the plan to these files. A merge with other files finds no plan.
+      - name: Name the plan
+        run: echo "PLAN=plan-$(git rev-parse HEAD:config)" >> "$GITHUB_ENV"
+      - uses: actions/upload-artifact@v4
+        with:
+          name: ${{ env.PLAN }}
+          path: ${{ runner.temp }}/shop.plan
+          if-no-files-found: error
+          overwrite: true
+          retention-days: 14
+      - name: Comment
+        env:
+          GH_TOKEN: ${{ github.token }}
+          NUMBER: ${{ github.event.pull_request.number }}
+        run: gh pr comment "$NUMBER" --body-file "$RUNNER_TEMP/comment.md"
+
+  publish:
+    if: github.event_name == 'push'
+    runs-on: ubuntu-24.04
+    timeout-minutes: 15
+    environment: production
+    permissions:
+      actions: read
+      contents: read
+      pull-requests: read
+    steps:
+      - *checkout
+      - *python
+      - *install
+      - name: Download the reviewed plan
+        env:
+          GH_TOKEN: ${{ github.token }}
+        run: |
+          head=$(gh api "repos/$GH_REPO/commits/$GITHUB_SHA/pulls" --jq '.[0].head.sha // empty')
+          run=$(gh run list --workflow config.yml --event pull_request --status success \
+            --commit "${head:?this commit has no pull request}" \
+            --json databaseId --jq '.[0].databaseId // empty')
+          gh run download "${run:?the pull request has no plan}" \
+            --name "plan-$(git rev-parse HEAD:config)" --dir "$RUNNER_TEMP"
+      - name: Publish
+        env:
+          KVNODE_USER: ci-write
+          KVNODE_PASSWORD: ${{ secrets.WRITE_PASSWORD }}
+          MESSAGE: ${{ github.event.head_commit.message }}
+        run: kvnode import --plan "$RUNNER_TEMP/shop.plan" --message="$MESSAGE"
+
+  drift:
+    if: github.event_name == 'schedule'
+    runs-on: ubuntu-24.04
+    timeout-minutes: 15
+    steps:
+      - *checkout
+      - *python
+      - *install
+      - name: Compare
+        env: *reader
+        run: kvnode diff config/ --prefix /shop/ --prune -w markdown | tee "$GITHUB_STEP_SUMMARY"
