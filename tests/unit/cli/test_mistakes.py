@@ -43,7 +43,7 @@ from tests.support.paths import ROOT
     *((f"{name} /", "/ is not a regular file")
       for name in ("du --snapshot", "snapshot status", "snapshot restore")),
     ("check datascale --endpoints tcp://h:1", "port of etcd's API"),
-    ("import -m " + "x" * 1025, f'argument "{"x" * 60}..." for'),
+    ("import --lists " + "x" * 1025, f'argument "{"x" * 60}..." for'),
     ("register a h:1 --ttl 9s", "without a unit"), ("dev --nodes 9", "at most 7"),
     ("register \udcff h:1", "not valid UTF-8"), ("exec ls -l", "put -- before"),
     ("render / b --prefix p", "/ is not a file"), ("render a b --mode 999", "such as 0644"),
