@@ -50,7 +50,7 @@ KEY_VALUE_BYTES = 400
 PROGRESS_SECONDS = 60.0
 """How often idle watches request the store's revision, so that compaction doesn't overtake them."""
 BACKOFF = Backoff(0.05, 5.0)
-"""The first and the longest pause before reopening a stream that ended right after it opened."""
+"""The first and the longest pause before reopening a stream that ended soon, without events."""
 
 PROGRESS_REQUEST = b"\x1a\0"
 
@@ -73,6 +73,7 @@ class WatchStream:
         self._stream: Stream | None = None
         self._fragments = True
         self._confirmed = 0     # the store's revision, if it was read since the stream was opened
+        self._had_events = False    # on this stream
         self._task: Any = None
 
     def add(self, watch: AsyncWatch) -> None:
@@ -119,11 +120,11 @@ class WatchStream:
         loop = self.link.loop
         failures = 0
         while True:
-            started = loop.time()
+            started, self._had_events = loop.time(), False
             with suppress(PeerError):
                 self._fragments = await self.link.wants_fragments(self.timeout)
                 await self._follow(await self.link.stream(Kind.WATCH))
-            if loop.time() - started > 1:
+            if self._had_events or loop.time() - started > 1:
                 failures = 0
             await asyncio.sleep(BACKOFF.pause(failures - 1, random_fraction()) if failures else 0)
             failures += 1
@@ -184,6 +185,7 @@ class WatchStream:
             self._refusals = 0
             await self._on_created(watch, response.header)
         else:
+            self._had_events |= bool(response.events)
             watch._on_events(response, size)
 
     async def _on_created(self, watch: AsyncWatch, header: Header) -> None:

@@ -195,6 +195,18 @@ def test_a_refused_login_leaves_a_sent_write_uncertain(
     assert writes(store) == 2
 
 
+def test_a_watch_that_gets_events_resumes_without_a_pause(
+    member: Member, client: Client, store: Client
+) -> None:
+    with mock.patch("kvnode.client.watch.BACKOFF") as backoff, client.watch("k") as watch:
+        backoff.pause.return_value = 0
+        for value in b"1", b"2", b"3":
+            member.losses.append(drop_and_cut)
+            store.put("k", value)
+            assert next(watch).kv.value == value
+    backoff.pause.assert_not_called()
+
+
 def test_deadline_leaves_the_outcome_unknown(member: Member, client: Client) -> None:
     client.put("k", "1")
     member.mute = True
