@@ -13,6 +13,7 @@ import pytest
 from kvnode.conformance import cases
 from kvnode.conformance.cases import refusals
 from kvnode.conformance.cluster import temporary_cluster
+from kvnode.conformance.mixed import leases
 from kvnode.conformance.rules import Rule, Violation
 from kvnode.conformance.runner import run_case
 from kvnode.conformance.transcript import Transcript
@@ -211,6 +212,7 @@ def test_bug_is_found(
     (source,) = (path for path in package.glob("src/*.js") if bug.right in path.read_text())
     source.write_text(source.read_text().replace(bug.right, bug.wrong))
     adapter = package / "tools" / "adapter.js"
+    monkeypatch.setattr(leases, "QUICK_ROUNDS", 0)      # A busy machine must not excuse a bug.
     judge("framing/put-and-get", adapter, "")
     with pytest.raises(Violation) as caught:
         judge(bug.case, adapter, bug.missing)

@@ -104,7 +104,8 @@ class Network:
     @contextmanager
     def holding(self) -> Iterator[None]:
         """Holds back the responses to gets and writes for a while."""
-        self._held = held = []
+        held: list[tuple[Connection, Response]] = []
+        self._held = held
         yield
         self._held = None
         for connection, response in held:
