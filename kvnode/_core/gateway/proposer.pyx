@@ -40,6 +40,7 @@ from kvnode._core.codec.envelope cimport (
     env_open_group, env_put_request, env_read_head, env_requests, env_set_groups, res_next,
     res_next_group, res_results,
 )
+from kvnode._core.codec.publication cimport Publication, decode_publication
 from kvnode._core.codec.request_checks cimport Shape, check_range, inspect_request
 from kvnode._core.codec.kv_messages cimport (
     CompactReq, PutReq, RangeReq, TxnReq, decode_compact, decode_put, decode_range, decode_txn,
@@ -94,6 +95,10 @@ cdef inline uint64_t shortage_of(SharedCounters counters) noexcept:
 cdef bint may_add_data(int kind, const uint8_t *p, size_t n, kv_arena *arena) noexcept:
     """Judges a valid write."""
     cdef TxnReq txn
+    cdef Publication publication
+    if kind == KIND_PUBLISH:
+        decode_publication(kv_slice(p, n), &publication)
+        return publication.puts.count != 0
     if kind != KIND_TXN:
         return not frees_space[kind & 255]
     kv_arena_reset(arena)

@@ -16,6 +16,7 @@ from kvnode._core.gateway.read_queue import ReadQueue
 from kvnode._core.gateway.responses import OwnResponses, ResponseWriters
 from kvnode._core.http2.connection import Http2
 from kvnode._core.mvcc.ranges import RangeReader
+from kvnode._core.shared.counters import SharedCounters
 from kvnode._core.state.machine import Machine
 from kvnode._core.storage.store import Store
 from kvnode.base.codes import Code, Kind
@@ -54,6 +55,7 @@ class OneMember:
         max_txn_ops: int = 128,
         held_bytes_max: int = 96 << 20,
         message_bytes_max: int = 0x7FFFFFFF,
+        counters: SharedCounters | None = None,
     ) -> None:
         self.store = store or MemStore()
         self.machine = Machine(self.store, MEMBER, CLUSTER)
@@ -74,7 +76,7 @@ class OneMember:
         self.front = Proposer(
             self.sinks, self.own, self.freed, self.reads, self.admission, member=MEMBER,
             incarnation=INCARNATION, max_request_bytes=max_request_bytes, max_batch_bytes=16 << 20,
-            max_txn_ops=max_txn_ops,
+            max_txn_ops=max_txn_ops, counters=counters,
         )
         self.http2 = Http2(
             accounts=self.sinks.accounts, max_message_bytes=max_request_bytes + (512 << 10)

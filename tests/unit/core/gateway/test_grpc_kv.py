@@ -4,13 +4,18 @@ from __future__ import annotations
 
 import random
 import re
+from pathlib import Path
 
 import pytest
 
 from kvnode._core.http2.calls import status_of
-from kvnode.base.codes import STATUS, Code, Grpc
+from kvnode._core.shared.counters import SHORTAGE, SharedCounters
+from kvnode._core.storage.store_txn import TREE_STAMPS
+from kvnode.base.codes import STATUS, Code, Grpc, Kind
 from kvnode.proto import rpc_pb2 as rpcpb
-from tests.unit.core.gateway.one_member import CLUSTER, MEMBER, TERM, OneMember
+from kvnode.proto.kvnodepb_pb2 import PublishRequest
+from kvnode.storage.disk_space import Shortage
+from tests.unit.core.gateway.one_member import CLUSTER, MEMBER, TERM, Call, OneMember
 
 
 def put(member: OneMember, key: bytes, value: bytes = b"v", **more: object) -> rpcpb.PutResponse:
@@ -430,3 +435,21 @@ def test_a_physical_compaction_waits_for_all_of_a_large_delete(puts_after: int) 
         assert call.status is None
     member.run()
     assert call.status == 0
+
+
+@pytest.mark.parametrize("shortage", [Shortage.NONE, Shortage.SOME])
+def test_a_delete_on_a_full_disk_loses_only_its_message(tmp_path: Path, shortage: Shortage) -> None:
+    counters = SharedCounters(str(tmp_path / "counters"), create=True)
+    member = OneMember(counters=counters)
+    put(member, b"k")
+    counters.set(SHORTAGE, shortage)
+    request = PublishRequest(deletes=[b"k"], message="why")
+    call = Call(member, Kind.PUBLISH.request.rpc, request.SerializeToString())
+    member.run()
+    assert call.status == 0 and not range_(member, key=b"k").kvs
+    with member.store.begin_read() as txn:
+        assert any(text.endswith(b"why") for _, text in txn.items(TREE_STAMPS)) == (not shortage)
+    refill = Call(member, Kind.PUBLISH.request.rpc,
+                  PublishRequest(puts=[{"key": b"k"}]).SerializeToString())
+    member.run()
+    assert refill.status == (Grpc.RESOURCE_EXHAUSTED if shortage else 0)
