@@ -55,6 +55,7 @@ SNAPSHOT_RATE_DEFAULT = 400 * MIB           # --snapshot-copy-rate-bytes, --snap
 SLICE_RANGE_BYTES = 256 * KIB
 BLOCK_ENTRIES_MAX = 2048                    # index entries that share one count (_core/mvcc/counts)
 LEASE_REQUESTS_BYTES_MAX = 64 * MIB         # keep-alives that wait in consensus
+LEASE_KEYS_BYTES_MAX = 64 * MIB             # the keys that one LeaseTimeToLive lists
 GROUP_COMMIT_BYTES = MIB                    # queued proposals above this size don't wait for a sync
 QUOTA_CLEAR_PART = 0.9                      # NOSPACE is cleared below this fraction of the quota
 READING_SECONDS_MAX = 30.0                  # how long compaction waits for a read of old revisions

@@ -25,6 +25,7 @@ from libc.stdlib cimport abort as die, calloc, free, malloc
 from libc.string cimport memcpy, memset
 
 from kvnode._core.bytes.buf cimport kv_slice, kv_slice_cmp
+from kvnode._core.shared.work cimport BYTES_PER_WORK, WORK_LOOKUP, WORK_STEP, count_work
 from kvnode._core.storage.store cimport (
     ST_FAILED, ST_KEY_MAX, ST_NOTFOUND, ST_OK, TREE_COUNT, Store, is_below,
 )
@@ -357,6 +358,7 @@ cdef void mem_end_read(void *txn) noexcept nogil:
 
 cdef int mem_get(void *txn, int tree, kv_slice key, kv_slice *val) noexcept nogil:
     cdef item *it = find((<mem_txn *>txn).roots[tree], key)
+    count_work(WORK_LOOKUP + (it.vlen // BYTES_PER_WORK if it != NULL else 0))
     if it == NULL:
         return ST_NOTFOUND
     val[0] = val_of(it)
@@ -466,6 +468,7 @@ cdef int mem_cursor_seek(void *cur, kv_slice start, kv_slice end, kv_slice *k,
                          kv_slice *v) noexcept nogil:
     cdef mem_cur *c = <mem_cur *>cur
     c.end = end
+    count_work(WORK_LOOKUP)
     return settle(c, bound(c.txn.roots[c.tree], start, True, True), k, v)
 
 
@@ -474,6 +477,7 @@ cdef int mem_cursor_next(void *cur, kv_slice *k, kv_slice *v) noexcept nogil:
     if c.at == NULL:
         return ST_NOTFOUND
     c.txn.env.cursor_steps += 1
+    count_work(WORK_STEP)
     return settle(c, bound(c.txn.roots[c.tree], key_of(c.at), True, False), k, v)
 
 

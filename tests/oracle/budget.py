@@ -27,9 +27,18 @@ class Budget:
     costs: list[int] = field(default_factory=list)   # of the current request's operations
     never_free: int = 0
     writeless: bool = False
+    readers_batch: bool = False
 
     def reset(self) -> None:
-        self.costs, self.never_free, self.writeless = [], 0, False
+        self.costs, self.never_free, self.writeless, self.readers_batch = [], 0, False, False
+
+    def add(self, cost: int, may_be_free: bool) -> None:
+        if self.readers_batch:
+            self.never_free += cost + 15 * max(0, cost - 1024)
+        elif may_be_free:
+            self.costs.append(cost)
+        else:
+            self.never_free += cost
 
     @property
     def exhausted(self) -> bool:

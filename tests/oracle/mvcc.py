@@ -311,8 +311,8 @@ class Mvcc:
         return [Visit(key, self.keys[key][-1].main, self.at(key, at)) for key in keys
                 if self.latest(key) or self.keys[key][-1].main > self.compacted]
 
-    def charge_work(self, cost: int) -> None:
-        self.budget.costs.append(cost)
+    def charge_work(self, cost: int, may_be_free: bool = True) -> None:
+        self.budget.add(cost, may_be_free)
         if self.budget.exhausted:
             raise Refused(Code.TOO_MUCH_WORK)
 
@@ -421,7 +421,7 @@ class Mvcc:
     def batch(self, req: PutBatch) -> tuple[bytes, bytes]:
         """Executes a PUT_BATCH or TXN_BATCH, whose items are refused individually."""
         self.check_alarms(writes=req.kind == Kind.PUT_BATCH)
-        self.budget.writeless = not any(map(has_write, req.items))
+        self.budget.writeless = self.budget.readers_batch = not any(map(has_write, req.items))
         before, applied, refused = self.revision, 0, []
         for index, item in enumerate(req.items):
             try:
@@ -522,9 +522,7 @@ class Mvcc:
                 unwritten = (sum if op.end else max)([0, *map(read_cost, put_sizes)])
                 visits = self.visits(op.key, op.end, op.revision)
                 cost = range_cost(op, visits) + unwritten
-                if op.target == 4 or 0 < op.revision < self.revision:
-                    self.budget.never_free, cost = self.budget.never_free + cost, 0
-                self.charge_work(cost)
+                self.charge_work(cost, op.target != 4 and not 0 < op.revision < self.revision)
         return taken
 
     def compare(self, c: Compare) -> bool:

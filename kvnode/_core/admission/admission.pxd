@@ -1,6 +1,6 @@
 """Admission, which every client request passes. See admission.pyx."""
 
-from libc.stdint cimport int64_t, uint32_t
+from libc.stdint cimport int64_t, uint32_t, uint64_t
 
 from kvnode._core.auth.grants cimport Grants
 from kvnode._core.bytes.buf cimport kv_slice
@@ -15,6 +15,7 @@ cdef inline bint is_unresolved(uint32_t user) noexcept:
 
 cdef class Admission:
     cdef Grants grants
+    cdef uint64_t revision         # of the last snapshot
     cdef readonly bint on          # whether authentication is enabled in the last snapshot
     cdef public dict logins
     cdef dict names                # users by the common name of their certificate
@@ -27,6 +28,7 @@ cdef class Admission:
     # Returns CODE_OK, or the code that refuses a request which requires `need` (codes.pxd).
     cpdef int admit(self, uint32_t user, int need) except -1
     # The same for reading keys, and for access to a lease's keys, in the current snapshot.
+    # `lease` does one slice of work, and may return GRANTS_UNDECIDED.
     cdef int read(self, RangeReader reader, uint32_t user, kv_slice key, kv_slice end) noexcept
     cdef int read_txn(self, RangeReader reader, uint32_t user, kv_slice body) noexcept
     cdef int lease(self, RangeReader reader, uint32_t user, int64_t lease, bint write) noexcept

@@ -12,7 +12,7 @@ Python provides three callbacks:
 - `on_change()` is called when users or roles have changed.
 
 Invariants:
-1. With authentication off, a message costs one flag test and a read one comparison.
+1. With authentication off, a message costs one flag test and a read two comparisons.
 2. This member's database may lag behind another's, so a refused request is checked again after a
    read index (`Streams.park`).
 3. A quarantined member cannot identify users. It reports its status to anyone and refuses the rest.
@@ -22,14 +22,15 @@ from libc.math cimport INFINITY
 from posix.time cimport CLOCK_REALTIME, clock_gettime, timespec
 
 from kvnode._core.auth.grants cimport (
-    grants_free, grants_init, grants_keys, grants_lease, grants_need, grants_on, grants_request,
-    grants_set_epoch,
+    grants_forget_leases, grants_free, grants_init, grants_keys, grants_lease, grants_need,
+    grants_on, grants_request, grants_set_epoch,
 )
 from kvnode._core.auth.users cimport EPOCH_FIRST
 from kvnode._core.shared.codes cimport (
     CODE_INVALID_AUTH_TOKEN, CODE_OK, CODE_QUARANTINED, CODE_UNAVAILABLE, CODE_USER_EMPTY,
     KIND_TXN, NEED_KEYS, NEED_TOKEN, NEED_USER, NEED_WATCH, USER_INVALID, USER_NOBODY, USER_NODE,
 )
+from kvnode._core.shared.work cimport SLICE_WORK, WORK_PYTHON, count_work
 
 cdef enum:
     NAMES_MAX = 10000
@@ -62,6 +63,7 @@ cdef class Admission:
 
     def __cinit__(self):
         grants_init(&self.grants)
+        self.grants.work_max = SLICE_WORK
         grants_set_epoch(&self.grants, EPOCH_FIRST)
         self.logins = {}
         self.names = {}
@@ -76,6 +78,9 @@ cdef class Admission:
 
     cpdef int use_snapshot(self, RangeReader reader) except -1:
         assert reader is not None
+        if reader.heads.revision < self.revision:        # the database was replaced
+            grants_forget_leases(&self.grants)
+        self.revision = reader.heads.revision
         if reader.heads.auth_epoch != self.grants.epoch:
             grants_set_epoch(&self.grants, reader.heads.auth_epoch)
             self.on = grants_on(&self.grants)
@@ -97,6 +102,7 @@ cdef class Admission:
                     and user == USER_INVALID:
                 return CODE_OK               # each watch is refused, but the stream stays open
             # Authentication may have been turned off since the last read.
+            count_work(WORK_PYTHON // 4)
             if self.newest is not None and isinstance(found := self.newest(), RangeReader):
                 self.use_snapshot(found)
                 if not self.on:

@@ -5,8 +5,7 @@ from libc.stdint cimport int64_t, uint8_t, uint32_t, uint64_t
 from libcpp.list cimport list as linked_list
 from libcpp.vector cimport vector
 
-cdef enum:
-    BYTES_PER_WORK = 32          # a client's allowance lasts for about six slices
+from kvnode._core.shared.work cimport BYTES_PER_WORK, count_work
 
 # Identifies a request. It stays safe to use after the client has gone.
 cdef struct RequestHandle:
@@ -43,7 +42,9 @@ cdef cppclass Account:
     int64_t expected             # the estimated size of the responses to its open writes
     int64_t estimate             # the estimated size of the next such response
     int64_t turn_bytes           # response bytes queued during `turn`
-    uint32_t turn
+    uint64_t turn
+    uint64_t work                # done for it during `served_turn`
+    uint64_t served_turn
     uint32_t longs               # long reads in progress
     bint starved                 # one of its streams was limited because of its other streams
     linked_list[Waiting] waiting
@@ -65,7 +66,7 @@ cdef class MemoryAccounts:
     cdef readonly int64_t out_bytes          # not counting shared bytes
     cdef readonly int64_t shared_bytes       # counted once for each recipient
     cdef readonly uint32_t clients
-    cdef uint32_t turn
+    cdef uint64_t turn
     cdef readonly int64_t fixed_bytes        # the cost of the open connections themselves
     cdef readonly int64_t pending_max        # for requests that are being executed
     cdef public bint overloaded              # they exceed pending_max, so no client is read
@@ -100,9 +101,13 @@ cdef class MemoryAccounts:
             a.turn = self.turn
             a.turn_bytes = 0
         a.turn_bytes += n
-    # Counts the work of a read, so that reads with small responses also use up the allowance.
-    cdef inline void count_work(self, Account *a, uint64_t work) noexcept nogil:
-        self.use_allowance(a, work * BYTES_PER_WORK)
+        count_work(n // BYTES_PER_WORK)
+    # Adds to the client's work in this turn. In the next, it comes after those that had to wait.
+    cdef inline void charge_work(self, Account *a, uint64_t work) noexcept nogil:
+        if a.served_turn != self.turn:
+            a.served_turn = self.turn
+            a.work = 0
+        a.work += work
     cdef inline void count_shared(self, Account *a, int64_t n) noexcept nogil:
         a.out_bytes += n
         self.shared_bytes += n

@@ -27,6 +27,7 @@ client's first transactions run a few at a time.
 from collections import OrderedDict
 
 from kvnode._core.shared.meters cimport meter_now_ns
+from kvnode._core.shared.work cimport CLIENT_WORK
 
 from kvnode._core.shared.connection_errors import log
 from kvnode.base.limits import CLIENT_BYTES_DEFAULT, CLIENTS_BYTES_DEFAULT, PENDING_BYTES_MAX
@@ -79,6 +80,7 @@ cdef class MemoryAccounts:
         a.number = self.free_numbers.back()
         self.free_numbers.pop_back()
         a.refs = 1
+        a.served_turn = self.turn    # new clients must not keep those that wait from their turn
         a.estimate = ESTIMATE_FIRST
         self.clients += 1
         return a
@@ -123,7 +125,8 @@ cdef class MemoryAccounts:
                                   or self.above_share(a.out_bytes))
 
     cdef bint used_allowance(self, const Account *a) noexcept nogil:
-        return a.number != 0 and a.turn == self.turn and a.turn_bytes > ALLOWANCE_BYTES
+        return a.number != 0 and (a.turn == self.turn and a.turn_bytes > ALLOWANCE_BYTES
+                                  or a.served_turn == self.turn and a.work > CLIENT_WORK)
 
     # --- connections that wait ------------------------------------------------------------------
 

@@ -6,6 +6,9 @@ from kvnode._core.bytes.buf cimport kv_arena, kv_slice
 from kvnode._core.codec.txn_check cimport KeySet
 from kvnode._core.storage.store cimport kv_store
 
+cdef enum:
+    GRANTS_UNDECIDED = 1 << 16       # not a CODE_*: the check of a lease needs another call
+
 cdef inline uint32_t user_old() noexcept nogil:
     """USER_OLD of base/codes."""
     return 0x80000000u
@@ -30,11 +33,15 @@ cdef struct Grants:
     kv_arena arena           # holds a decoded transaction
     KeySet leases            # the ids that the current request is known to have access to
     kv_arena leases_arena
+    void *known_leases       # a cache: how far the keys of large leases have been checked
+    uint64_t work_max        # per call, for the keys of leases; 0: always decide
 
 cdef void grants_init(Grants *g) noexcept nogil
 cdef void grants_free(Grants *g) noexcept nogil
 # Switches to `epoch`, and clears the cache if it differs from the current one.
 cdef void grants_set_epoch(Grants *g, uint64_t epoch) noexcept nogil
+# Call this if the state goes back to an earlier revision.
+cdef void grants_forget_leases(Grants *g) noexcept nogil
 
 cdef inline bint grants_on(const Grants *g) noexcept nogil:
     return g.epoch & 1

@@ -1,3 +1,4 @@
+# distutils: language = c++
 # cython: boundscheck=True, wraparound=True
 """Decides whether a user is permitted to make a request.
 
@@ -16,9 +17,12 @@ Invariants:
 3. Refusals have etcd's order and codes. A deleted user counts as an invalid token.
 """
 
-from libc.stdint cimport int64_t, uint8_t, uint32_t, uint64_t
+from cython.operator cimport dereference
+from libc.stdint cimport UINT64_MAX, int64_t, uint8_t, uint32_t, uint64_t
 from libc.stdlib cimport free, malloc, realloc
 from libc.string cimport memcpy, memset
+from libcpp.map cimport map as ordered_map
+from libcpp.utility cimport pair
 
 import logging
 
@@ -38,8 +42,10 @@ from kvnode._core.codec.publication cimport (
 )
 from kvnode._core.codec.txn_check cimport keyset_add, new_keyset
 from kvnode._core.lease.leases cimport Attachment, visit_lease_keys
+from kvnode._core.mvcc.ranges cimport read_numbers
 from kvnode._core.mvcc.records cimport REC_OK
 from kvnode._core.shared.codes cimport *
+from kvnode._core.shared.work cimport work_done
 
 from kvnode._core.auth.records import NUMBER, ROLE, USER
 from kvnode._core.codec.messages import decode_fields
@@ -51,20 +57,13 @@ cdef enum:
     READ = 0                         # authpb.Permission.Type
     WRITE = 1
     READWRITE = 2
-    KNOWN_LEASES = 64                # per user
-    KNOWN_KEYS_MIN = 64              # a lease with fewer keys is not worth remembering
+    KNOWN_LEASES_MAX = 131072        # 10 MiB
+    KNOWN_WORK_MIN = 64              # a lease that takes less to check is not worth remembering
 
-# The user may write all keys of this lease that were attached before `at`. Keys that are attached
-# later have a higher revision, so this stays true until the epoch changes.
-cdef struct KnownLease:
-    int64_t id
-    Attachment at
-
-# What the cache holds for a user.
-cdef struct Cached:
-    Rights rights
-    size_t oldest                    # the entry of `leases` that is replaced next
-    KnownLease leases[KNOWN_LEASES]
+# The user has access to all keys of the lease that were attached before this point. Keys that are
+# attached later have a higher revision, so that stays true until the epoch changes.
+ctypedef pair[uint64_t, int64_t] LeaseAccess      # user << 1 | write, and the lease
+ctypedef ordered_map[LeaseAccess, Attachment] KnownLeases
 
 # The context of one permission check.
 cdef struct Check:
@@ -72,12 +71,15 @@ cdef struct Check:
     const kv_store *ops
     void *txn
     const Rights *rights
+    uint32_t user
+    uint64_t until                   # the work at which checks of leases pause
+    bint undecided                   # one of them has paused
 
 cdef struct LeaseCheck:
     const Rights *rights
     bint write
     int code
-    size_t keys                      # visited so far
+    uint64_t until
 
 cdef Rights UNRESTRICTED = Rights(exists=True, root=True, spans=NULL, reads=0, writes=0)
 cdef Rights NO_USER = Rights(exists=False, root=False, spans=NULL, reads=0, writes=0)
@@ -94,8 +96,15 @@ cdef void grants_init(Grants *g) noexcept nogil:
     memset(g, 0, sizeof(Grants))
 
 
+cdef void grants_forget_leases(Grants *g) noexcept nogil:
+    cdef KnownLeases *known = <KnownLeases *> g.known_leases
+    del known
+    g.known_leases = NULL
+
+
 cdef void clear_cache(Grants *g) noexcept nogil:
     cdef size_t i
+    grants_forget_leases(g)
     for i in range(g.users_n):
         free(g.users[i])
     free(g.users)
@@ -134,15 +143,14 @@ cdef list merged_spans(list permissions, int access):
 
 
 cdef Rights *new_rights(bint root, list permissions) except NULL:
-    """Allocates one block that holds a Cached, then its spans, then their keys."""
+    """Allocates one block that holds a Rights, then its spans, then their keys."""
     reads, writes = merged_spans(permissions, READ), merged_spans(permissions, WRITE)
     cdef bytes keys = b"".join([begin + end for begin, end in reads + writes])
-    cdef size_t i, keys_at = sizeof(Cached) + (len(reads) + len(writes)) * sizeof(Span)
+    cdef size_t i, keys_at = sizeof(Rights) + (len(reads) + len(writes)) * sizeof(Span)
     cdef Rights *r = <Rights *> malloc(keys_at + len(keys))
     if r == NULL:
         raise MemoryError
-    memset(r, 0, sizeof(Cached))
-    r[0] = Rights(True, root, <Span *> (<Cached *> r + 1), len(reads), len(writes))
+    r[0] = Rights(True, root, <Span *> (r + 1), len(reads), len(writes))
     cdef uint8_t *at = <uint8_t *> r + keys_at
     memcpy(at, <const uint8_t *> keys, len(keys))
     for i, (begin, end) in enumerate(reads + writes):
@@ -240,41 +248,40 @@ def permits(list permissions, bytes key, bytes end, bint write):
 
 cdef bint permits_attached(void *context, kv_slice key) noexcept nogil:
     cdef LeaseCheck *check = <LeaseCheck *> context
-    check.keys += 1
     check.code = check_keys(check.rights, key, NO_END, check.write)
+    if check.code == CODE_OK and work_done() >= check.until:
+        check.code = GRANTS_UNDECIDED
     return check.code == CODE_OK
 
 
-cdef int check_lease(Check *c, int64_t lease, Attachment *at, LeaseCheck *check) noexcept nogil:
-    """Stops at the first forbidden key, so a user without access causes almost no work."""
-    check.rights = c.rights
-    if c.rights.root:
+cdef int check_lease(Check *c, int64_t lease, bint write) noexcept nogil:
+    """Checks the keys that were attached since the last check, up to the first forbidden one."""
+    if c.rights.root or lease == 0 or c.undecided:
         return CODE_OK
-    if visit_lease_keys(c.ops, c.txn, lease, at, permits_attached, check) != REC_OK:
-        return CODE_CORRUPT
-    return check.code
-
-
-cdef int check_logged_lease(Check *c, int64_t lease) noexcept nogil:
-    """Checks write access, but only to the keys that were attached since the last check.
-
-    Otherwise each put would visit all keys of its lease. The state must never go back between
-    calls, which holds in the log but not for a gateway's snapshots.
-    """
-    cdef Cached *cached = <Cached *> c.rights
-    cdef LeaseCheck check = LeaseCheck(NULL, WRITE, CODE_OK, 0)
+    if c.g.known_leases == NULL:
+        c.g.known_leases = new KnownLeases()
+    cdef KnownLeases *known = <KnownLeases *> c.g.known_leases
+    cdef LeaseAccess access = LeaseAccess(<uint64_t> c.user << 1 | write, lease)
+    cdef LeaseCheck check = LeaseCheck(c.rights, write, CODE_OK, c.until)
     cdef Attachment at = Attachment(0, 0)
-    cdef size_t i
-    if c.rights.root or lease == 0:
-        return CODE_OK
-    for i in range(KNOWN_LEASES):
-        if cached.leases[i].id == lease:
-            return check_lease(c, lease, &cached.leases[i].at, &check)
-    cdef int code = check_lease(c, lease, &at, &check)
-    if check.keys >= KNOWN_KEYS_MIN:
-        cached.leases[cached.oldest] = KnownLease(lease, at)
-        cached.oldest = (cached.oldest + 1) % KNOWN_LEASES
-    return code
+    cdef uint64_t before = work_done()
+    cdef uint64_t[2] stored = [0, 0]      # the revision of the last commit, and the epoch
+    if known.count(access):
+        at = dereference(known)[access]
+    if visit_lease_keys(c.ops, c.txn, lease, &at, permits_attached, &check) != REC_OK:
+        return CODE_CORRUPT
+    c.undecided = check.code == GRANTS_UNDECIDED
+    if work_done() - before >= KNOWN_WORK_MIN:
+        at.sub += c.undecided             # that key is permitted
+        if check.code == CODE_OK:
+            # A memtable may remember many detached keys after the last attached one.
+            read_numbers(c.ops, c.txn, "rev", stored, 1, 2)
+            if stored[0] >= at.main:
+                at = Attachment(stored[0] + 1, 0)
+        if known.size() >= KNOWN_LEASES_MAX:
+            known.clear()
+        dereference(known)[access] = at
+    return CODE_OK if c.undecided else check.code
 
 
 cdef bint is_new_lease(Grants *g, int64_t lease) noexcept nogil:
@@ -290,7 +297,7 @@ cdef int check_put(Check *c, const PutReq *q) noexcept nogil:
     cdef int code = check_keys(c.rights, q.key, NO_END, WRITE)
     # A user who may not revoke the lease must not attach a key to it.
     if code == CODE_OK and q.lease and is_new_lease(c.g, q.lease):
-        code = check_logged_lease(c, q.lease)
+        code = check_lease(c, q.lease, WRITE)
     return check_keys(c.rights, q.key, NO_END, READ) if code == CODE_OK and q.prev_kv else code
 
 
@@ -366,7 +373,7 @@ cdef int check_body(Check *c, int kind, kv_slice body) noexcept nogil:
     if kind == KIND_DELETE_RANGE:
         return decode_delete_range(body.p, body.n, &delete) or check_delete(c, &delete)
     if kind == KIND_LEASE_REVOKE:
-        return decode_lease(body.p, body.n, &lease) or check_logged_lease(c, lease.id)
+        return decode_lease(body.p, body.n, &lease) or check_lease(c, lease.id, WRITE)
     if kind == KIND_PUBLISH:
         return check_publication(c, body)
     if kind in (KIND_PUT_BATCH, KIND_TXN_BATCH):
@@ -376,9 +383,19 @@ cdef int check_body(Check *c, int kind, kv_slice body) noexcept nogil:
 
 # --- entry points ---------------------------------------------------------------------------------
 
+cdef inline Check new_check(Grants *g, const kv_store *ops, void *txn,
+                            uint32_t user) noexcept nogil:
+    cdef uint64_t until = work_done() + g.work_max if g.work_max else UINT64_MAX
+    return Check(g, ops, txn, NULL, user, until, False)
+
+
+cdef inline int decided(const Check *c) noexcept nogil:
+    return GRANTS_UNDECIDED if c.undecided else CODE_OK
+
+
 cdef int grants_need(Grants *g, const kv_store *ops, void *txn, uint32_t user,
                      int need) noexcept nogil:
-    cdef Check c = Check(g, ops, txn, NULL)
+    cdef Check c = new_check(g, ops, txn, user)
     if need == NEED_NOTHING or not grants_on(g):
         return CODE_OK
     # A certificate may name an unknown user. etcd lets it do whatever every user may do.
@@ -393,24 +410,22 @@ cdef int grants_need(Grants *g, const kv_store *ops, void *txn, uint32_t user,
 
 cdef int grants_keys(Grants *g, const kv_store *ops, void *txn, uint32_t user, kv_slice key,
                      kv_slice end, bint write) noexcept nogil:
-    cdef Check c = Check(g, ops, txn, NULL)
+    cdef Check c = new_check(g, ops, txn, user)
     return identify(&c, user) or check_keys(c.rights, key, end, write)
 
 
 cdef int grants_lease(Grants *g, const kv_store *ops, void *txn, uint32_t user, int64_t lease,
                       bint write) noexcept nogil:
-    cdef Check c = Check(g, ops, txn, NULL)
-    cdef LeaseCheck check = LeaseCheck(NULL, write, CODE_OK, 0)
-    cdef Attachment at = Attachment(0, 0)
-    return identify(&c, user) or check_lease(&c, lease, &at, &check)
+    cdef Check c = new_check(g, ops, txn, user)
+    return identify(&c, user) or check_lease(&c, lease, write) or decided(&c)
 
 
 cdef int grants_request(Grants *g, const kv_store *ops, void *txn, uint32_t user, int kind,
                         kv_slice body) noexcept nogil:
-    cdef Check c = Check(g, ops, txn, NULL)
+    cdef Check c = new_check(g, ops, txn, user)
     cdef int need = need_of[kind & 255]
     if need != NEED_KEYS:
         return grants_need(g, ops, txn, user, NEED_ROOT if kind == KIND_ALARM else need)
     kv_arena_reset(&g.leases_arena)
     g.leases = new_keyset(&g.leases_arena, 0)
-    return identify(&c, user) or check_body(&c, kind, body)
+    return identify(&c, user) or check_body(&c, kind, body) or decided(&c)

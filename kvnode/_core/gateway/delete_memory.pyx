@@ -25,6 +25,7 @@ from kvnode._core.mvcc.ranges cimport RangeState, range_free, range_init, range_
 from kvnode._core.shared.codes cimport (
     CODE_OK, KIND_DELETE_RANGE, KIND_LEASE_REVOKE, KIND_TXN, KIND_TXN_BATCH,
 )
+from kvnode._core.shared.work cimport work_done
 from kvnode._core.storage.store cimport (
     TREE_LEASE_KEYS, Scan, kv_store, scan_close, scan_next, scan_range,
 )
@@ -35,8 +36,8 @@ cdef enum:
     KEY_COPIES = 7
     RESPONSE_COPIES = 3
     BYTES_PER_LEASE_KEY = 500
-    WORK_MAX = 500_000        # in units of 100 ns
-    SAMPLE_WORK = 50_000
+    WORK_MAX = 500_000        # in the units of shared/work
+    SAMPLE_WORK = 10_000
     WORK_PER_RANGE = 50
 
 cdef struct Estimate:
@@ -52,13 +53,14 @@ cdef struct Estimate:
 cdef uint64_t measure(Estimate *e, const RangeReq *request, int64_t *work_left) noexcept nogil:
     """Returns the count of a Range with `count_only`, and otherwise the average size of a key."""
     cdef RangeState state
+    cdef uint64_t before = work_done()
     if work_left[0] <= 0:
         return 0
     range_init(&state, request, e.revision, 0, NULL, e.out)
     state.sizing = True
     range_step(&state, e.ops, e.txn, 0, work_left[0] if request.count_only else SAMPLE_WORK, 0,
                e.out)
-    work_left[0] -= WORK_PER_RANGE + state.work
+    work_left[0] -= WORK_PER_RANGE + work_done() - before
     cdef uint64_t found = state.count
     if found and not request.count_only:
         found = state.size // found

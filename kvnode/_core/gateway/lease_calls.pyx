@@ -17,32 +17,38 @@ Invariants:
 4. At most `most` requests are held. A client that does not read its responses loses its stream.
 5. Renewing a lease requires write access to its keys, listing its keys requires read access, and
    listing all leases requires read access to all their keys. This member's database decides.
+6. Users take turns. A user's keep-alives wait, in order, once it has had its share of a turn. Its
+   listings (lease_listings) run one after the other. Of all users' listings, only one is large.
 
 This module deliberately knows nothing of time and quorums. Grants and revokes are in grpc_kv.
 """
+
+from collections import OrderedDict, deque
 
 from libc.stdint cimport int64_t, uint8_t, uint32_t, uint64_t
 from libcpp.unordered_map cimport unordered_map
 from libcpp.vector cimport vector
 
+from kvnode._core.auth.grants cimport GRANTS_UNDECIDED
 from kvnode._core.bytes.buf cimport (
-    kv_buf, kv_buf_free, kv_buf_init, kv_buf_trim, kv_load_u32, kv_load_u64, kv_put_u64, kv_slice,
+    kv_buf, kv_buf_free, kv_buf_trim, kv_load_u64, kv_put_bytes, kv_put_u64,
 )
 from kvnode._core.codec.kv_messages cimport RespHeader, put_header
 from kvnode._core.codec.lease_messages cimport (
-    LeaseReq, decode_lease, put_lease_key, put_lease_response, put_lease_status, put_time_to_live,
+    LeaseReq, decode_lease, put_lease_response, put_time_to_live,
 )
 from kvnode._core.admission.admission cimport Admission
+from kvnode._core.gateway.lease_listings cimport IdListing, KeyListing, Listing
 from kvnode._core.http2.calls cimport Call, Calls, Methods
-from kvnode._core.lease.leases cimport lease_keys
 from kvnode._core.mvcc.ranges cimport RangeReader
-from kvnode._core.mvcc.records cimport REC_CORRUPT, REC_NOMEM, REC_OK
+from kvnode._core.mvcc.records cimport check_memory
 from kvnode._core.shared.codes cimport (
     CODE_OK, CODE_STOPPED, CODE_TOO_MANY_REQUESTS, CODE_UNKNOWN_KIND, KIND_LEASE_KEEP_ALIVE,
     KIND_LEASE_LEASES, KIND_LEASE_TIME_TO_LIVE, USER_NODE,
 )
+from kvnode._core.shared.work cimport CLIENT_WORK, QUEUE_WORK, WORK_PYTHON, count_work, work_done
 
-from kvnode.base.errors import CorruptionError, DecodeError, DiskError
+from kvnode.base.errors import DecodeError
 
 cdef enum:
     KEEP_ALIVE = 0
@@ -50,6 +56,7 @@ cdef enum:
     LEASES = 2
     HEAD_BYTES = 16            # a reply starts with u64 token, u64 index
     SCRATCH_KEEP = 1 << 20
+    LARGE_BYTES = 1 << 20
 
 METHODS = (
     (b"/etcdserverpb.Lease/LeaseKeepAlive", KEEP_ALIVE, True),
@@ -88,6 +95,13 @@ cdef class Batch:
     cdef bytes reply
 
 
+cdef class Job:
+    """A request that is being answered by a listing."""
+
+    cdef Request request
+    cdef Listing listing
+
+
 cdef class LeaseCalls(Methods):
     """`wake()` requests a turn. At most `most` requests are held."""
 
@@ -100,7 +114,9 @@ cdef class LeaseCalls(Methods):
         unordered_map[uint64_t, Stream] streams
         dict sent                          # by token: batches that wait for their reply
         dict replied                       # by token: batches that wait for this member's database
-        dict callbacks
+        object jobs                        # a deque for each user; the first user is next
+        Job large
+        dict callbacks                     # (done, is_wanted)
         uint64_t last_callback
         readonly uint64_t next_token
         readonly uint64_t open_count       # unanswered requests
@@ -108,7 +124,6 @@ cdef class LeaseCalls(Methods):
         uint64_t most
         RespHeader head
         kv_buf scratch
-        kv_buf list
 
     def __cinit__(self, Calls calls not None, wake, Admission admission=None, *, cluster, member,
                   most=1 << 20):
@@ -121,12 +136,12 @@ cdef class LeaseCalls(Methods):
         self.queued.resize(len(KINDS))
         self.sent = {}
         self.replied = {}
+        self.jobs = OrderedDict()
         self.callbacks = {}
         self.next_token = 1
 
     def __dealloc__(self):
         kv_buf_free(&self.scratch)
-        kv_buf_free(&self.list)
 
     # --- requests -------------------------------------------------------------------------------
 
@@ -140,26 +155,34 @@ cdef class LeaseCalls(Methods):
             self.streams[key_of(call)].pending += 1
         return self.enqueue(Request(call, 0, self.calls.user(call), 0, False), method, p, n)
 
-    def submit(self, int kind, bytes body not None, done, uint32_t user=USER_NODE) -> None:
-        """Queues a request of one of the three kinds. `done(code, body)` is called once."""
+    def submit(self, int kind, bytes body not None, done, uint32_t user=USER_NODE,
+               is_wanted=None) -> None:
+        """Queues a request of one of the three kinds. `done(code, body)` is called once.
+
+        A listing is given up once `is_wanted()` returns False.
+        """
         if kind not in KINDS:
             done(CODE_UNKNOWN_KIND, b"")
             return
         self.last_callback += 1
-        self.callbacks[self.last_callback] = done
+        self.callbacks[self.last_callback] = done, is_wanted
         self.enqueue(Request(Call(0, 0), self.last_callback, user, 0, False), KINDS.index(kind),
                      body, len(body))
 
     cdef int enqueue(self, Request r, int method, const uint8_t *p, size_t n) except -1:
         cdef LeaseReq decoded
+        cdef bint is_stream = method == KEEP_ALIVE and not r.callback
         cdef int code = decode_lease(p, n, &decoded)
-        if code or self.open_count >= self.most or method == KEEP_ALIVE and self.is_full(r):
+        if code or self.open_count >= self.most or is_stream and self.is_full(r):
             return self.refuse(r, code or CODE_TOO_MANY_REQUESTS)
         r.lease = decoded.id
         r.keys = decoded.keys
         self.queued[method].push_back(r)
         self.keep_alives += method == KEEP_ALIVE
         self.open_count += 1
+        return self.request_turn()
+
+    cdef int request_turn(self) except -1:
         if not self.awake:
             self.awake = True
             self.wake()
@@ -181,7 +204,7 @@ cdef class LeaseCalls(Methods):
     @property
     def wants_turn(self):
         """Whether requests are queued or replies are waiting for this member's database."""
-        return self.awake or len(self.replied) > 0
+        return self.awake or bool(self.replied or self.jobs) or not self.queued[LEASES].empty()
 
     def take_requests(self, RangeReader reader, uint64_t term):
         """Returns the queued requests as [(KIND_LEASE_*, payload)] to send to consensus.
@@ -192,19 +215,23 @@ cdef class LeaseCalls(Methods):
         cdef int method
         self.awake = False
         self.head.raft_term = term
-        if reader is not None and not self.queued[KEEP_ALIVE].empty():
-            self.admission.use_snapshot(reader)
-            if self.admission.on:
-                self.refuse_forbidden(reader)
         out = []
         for method in range(len(KINDS)):
             if self.queued[method].empty():
                 continue
             batch = Batch()
             batch.method = method
-            batch.revision = <int64_t>reader.heads.revision if reader is not None else 0
             batch.requests.swap(self.queued[method])
-            self.scratch.n = 0            # an error in put_keys leaves part of a response here
+            if reader is not None:
+                batch.revision = reader.heads.revision
+                self.admission.use_snapshot(reader)
+                if method == KEEP_ALIVE and self.admission.on:
+                    self.check_keep_alives(batch, reader)
+                elif method == LEASES:
+                    self.hold_back_lists(batch)
+            if batch.requests.empty():
+                continue
+            self.scratch.n = 0
             kv_put_u64(&self.scratch, self.next_token)
             if method != LEASES:
                 for r in batch.requests:
@@ -222,18 +249,45 @@ cdef class LeaseCalls(Methods):
         kv_buf_trim(&self.scratch, SCRATCH_KEEP)
         return data
 
-    cdef int refuse_forbidden(self, RangeReader reader) except -1:
-        """Refuses the queued keep-alives whose users lack permission."""
-        cdef vector[Request] requests
+    cdef int check_keep_alives(self, Batch batch, RangeReader reader) except -1:
+        """Leaves the permitted keep-alives in the batch. The others are refused or queued again."""
+        cdef vector[Request] requests, served_users
+        cdef unordered_map[uint32_t, uint64_t] work      # by user
+        cdef uint64_t before, until = work_done() + QUEUE_WORK
         cdef int code
-        requests.swap(self.queued[KEEP_ALIVE])
+        requests.swap(batch.requests)
         for r in requests:
-            code = self.admission.lease(reader, r.user, r.lease, True)
+            code = GRANTS_UNDECIDED
+            while code == GRANTS_UNDECIDED and work[r.user] < CLIENT_WORK and work_done() < until:
+                before = work_done()
+                code = self.admission.lease(reader, r.user, r.lease, True)
+                work[r.user] += work_done() - before
             if code == CODE_OK:
-                self.queued[KEEP_ALIVE].push_back(r)
-            else:
+                batch.requests.push_back(r)
+            elif code != GRANTS_UNDECIDED:
                 self.open_count -= 1
                 self.refuse(r, code)
+            elif work[r.user]:
+                served_users.push_back(r)
+            else:
+                self.queued[KEEP_ALIVE].push_back(r)
+        for r in served_users:
+            self.queued[KEEP_ALIVE].push_back(r)
+        return 0 if self.queued[KEEP_ALIVE].empty() else self.request_turn()
+
+    cdef int hold_back_lists(self, Batch batch) except -1:
+        """A reply has all ids, so only one is on its way, and each user holds at most one."""
+        cdef vector[Request] requests
+        cdef Batch other
+        cdef bint is_on_way = False
+        for other in [*self.sent.values(), *self.replied.values()]:
+            is_on_way |= other.method == LEASES
+        requests.swap(batch.requests)
+        for r in requests:
+            if is_on_way or r.user in self.jobs:
+                self.queued[LEASES].push_back(r)
+            else:
+                batch.requests.push_back(r)
         return 0
 
     def requests_to_resend(self):
@@ -250,6 +304,15 @@ cdef class LeaseCalls(Methods):
                 self.open_count -= batch.requests.size()
                 for r in batch.requests:
                     self.refuse(r, code)
+
+    def refuse_all(self, int code) -> None:
+        """Refuses all requests, including those that have been listed in part."""
+        cdef Job job
+        self.take_requests(None, 0)       # this assigns tokens to the queued requests
+        self.give_up(self.next_token, code)
+        while self.jobs:
+            for job in self.jobs.popitem()[1]:
+                self.end_job(job, code)
 
     def on_response(self, bytes payload not None) -> None:
         """Handles KEPT, LEASE_TIMES_OK or LEASE_IDS_OK. Raises DecodeError if it is malformed."""
@@ -270,7 +333,7 @@ cdef class LeaseCalls(Methods):
             self.replied[kv_load_u64(payload)] = batch
 
     def serve_late(self, RangeReader reader not None):
-        """Answers the batches whose index the snapshot includes. Returns whether others remain.
+        """Answers the batches whose index the snapshot includes, and continues the listings.
 
         Raises CorruptionError if an attached key cannot be read.
         """
@@ -279,13 +342,66 @@ cdef class LeaseCalls(Methods):
         for token, batch in list(self.replied.items()):
             if kv_load_u64(<const uint8_t *>batch.reply + 8) <= reader.heads.applied_index:
                 self.answer_batch(self.replied.pop(token), reader)
-        return len(self.replied) > 0
+        if self.jobs:
+            self.run_jobs(reader)
+            if self.jobs or not self.queued[LEASES].empty():
+                self.request_turn()
+
+    # --- listings -------------------------------------------------------------------------------
+
+    cdef int add_job(self, Request r, Listing listing) except -1:
+        cdef Job job = Job()
+        job.request, job.listing = r, listing
+        self.jobs.setdefault(r.user, deque()).append(job)
+        self.open_count += 1
+        return 0
+
+    cdef int run_jobs(self, RangeReader reader) except -1:
+        cdef uint64_t until = work_done() + CLIENT_WORK
+        while self.jobs and work_done() < until:
+            count_work(WORK_PYTHON)
+            user, jobs = next(iter(self.jobs.items()))
+            self.jobs.move_to_end(user)
+            if self.step_job(jobs[0], reader):
+                jobs.popleft()
+            if not jobs:
+                del self.jobs[user]
+        return 0
+
+    cdef bint step_job(self, Job job, RangeReader reader) except -1:
+        """Runs a slice unless it has to wait. Returns whether the request has been answered."""
+        if self.is_full(job.request):
+            self.end_job(job, CODE_TOO_MANY_REQUESTS)
+            return True
+        if job.listing.held_bytes > LARGE_BYTES:
+            if self.large is not None and self.large is not job:
+                return False
+            self.large = job
+        if not job.listing.step(self.admission, reader, job.request.user):
+            return False
+        self.end_job(job, job.listing.code)
+        return True
+
+    cdef int end_job(self, Job job, int code) except -1:
+        cdef kv_buf *fields = &job.listing.out
+        self.open_count -= 1
+        if self.large is job:
+            self.large = None
+        if code:
+            return self.refuse(job.request, code)
+        check_memory(fields.err)
+        kv_put_bytes(self.open_response(job.request, job.listing.revision), fields.p, fields.n)
+        kv_buf_free(fields)
+        return self.close_response(job.request)
 
     # --- responses ------------------------------------------------------------------------------
 
     cdef bint is_full(self, Request r) noexcept:
         """Whether the client is gone or is not reading its responses."""
-        return not r.callback and self.calls.space(r.call) <= 0
+        if not r.callback:
+            return self.calls.space(r.call) <= 0
+        is_wanted = self.callbacks[r.callback][1]
+        return is_wanted is not None and not is_wanted()
 
     cdef int finish(self, Call call, int code) except -1:
         cdef bint streaming = self.streams.erase(key_of(call))
@@ -294,7 +410,7 @@ cdef class LeaseCalls(Methods):
     cdef int refuse(self, Request r, int code) except -1:
         if not r.callback:
             return self.finish(r.call, code)
-        self.callbacks.pop(r.callback)(code, b"")
+        self.callbacks.pop(r.callback)[0](code, b"")
         return 0
 
     cdef kv_buf *open_response(self, Request r, int64_t revision) except NULL:
@@ -307,7 +423,7 @@ cdef class LeaseCalls(Methods):
     cdef int close_response(self, Request r) except -1:
         cdef Stream *s
         if r.callback:
-            self.callbacks.pop(r.callback)(CODE_OK, self.take_scratch())
+            self.callbacks.pop(r.callback)[0](CODE_OK, self.take_scratch())
             return 0
         self.calls.end_message(r.call)
         if self.streams.count(key_of(r.call)):
@@ -328,65 +444,19 @@ cdef class LeaseCalls(Methods):
                 put_lease_response(
                     self.open_response(r, batch.revision), r.lease, kv_load_u64(p + 8 * i))
                 self.close_response(r)
+            elif batch.method == LEASES:
+                self.add_job(r, IdListing(memoryview(batch.reply)[HEAD_BYTES:], batch.revision))
             elif self.is_full(r):
                 self.refuse(r, CODE_TOO_MANY_REQUESTS)
-            elif batch.method == TIME_TO_LIVE:
-                self.answer_time(r, reader, kv_load_u64(p + 16 * i), kv_load_u64(p + 16 * i + 8))
             else:
-                self.answer_ids(r, reader, batch.revision, p, (len(batch.reply) - HEAD_BYTES) // 8)
+                self.answer_time(r, reader, kv_load_u64(p + 16 * i), kv_load_u64(p + 16 * i + 8))
         return 0
 
     cdef int answer_time(self, Request r, RangeReader reader, int64_t left,
                          int64_t granted) except -1:
-        cdef int code = self.admission.lease(reader, r.user, r.lease, False) if r.keys else CODE_OK
-        if code:
-            return self.refuse(r, code)
-        cdef kv_buf *out = self.open_response(r, reader.heads.revision)
-        put_time_to_live(out, r.lease, left, granted)
-        if r.keys and left >= 0:
-            self.put_keys(reader, r.lease, out)
-        return self.close_response(r)
-
-    cdef int put_keys(self, RangeReader reader, int64_t id, kv_buf *out) except -1:
-        cdef const uint8_t *p
-        cdef const uint8_t *end
-        cdef uint64_t count
-        cdef kv_slice key
-        cdef kv_buf keys
-        cdef int rc
-        kv_buf_init(&keys)
-        try:
-            rc = lease_keys(&reader.store.ops, reader.txn, id, &keys, &self.list, &count)
-            if rc == REC_CORRUPT:
-                raise CorruptionError("the keys of a lease do not match their records")
-            if rc == REC_NOMEM:
-                raise MemoryError
-            if rc != REC_OK:
-                raise DiskError("the keys of a lease could not be read")
-            p = keys.p
-            end = p + keys.n
-            while p < end:
-                key.n = kv_load_u32(p)
-                key.p = p + 4
-                p = key.p + key.n
-                put_lease_key(out, key)
-        finally:
-            kv_buf_free(&keys)
-            kv_buf_trim(&self.list, SCRATCH_KEEP)
-        return 0
-
-    cdef int answer_ids(self, Request r, RangeReader reader, int64_t revision, const uint8_t *ids,
-                        size_t count) except -1:
-        cdef size_t i
-        cdef int code
-        if self.admission.on:
-            for i in range(count):
-                code = self.admission.lease(reader, r.user, kv_load_u64(ids + 8 * i), False)
-                if code:
-                    return self.refuse(r, code)
-        cdef kv_buf *out = self.open_response(r, revision)
-        for i in range(count):
-            put_lease_status(out, kv_load_u64(ids + 8 * i))
+        if r.keys:
+            return self.add_job(r, KeyListing(r.lease, left, granted))
+        put_time_to_live(self.open_response(r, reader.heads.revision), r.lease, left, granted)
         return self.close_response(r)
 
     def finish_streams(self) -> None:

@@ -44,6 +44,7 @@ from kvnode._core.mvcc.records cimport REC_CORRUPT, REC_NOMEM, REC_NONE, REC_OK
 from kvnode._core.shared.codes cimport *
 from kvnode._core.shared.meters cimport meter_now_ns
 from kvnode._core.shared.request_meters cimport meter_long_range, meter_response
+from kvnode._core.shared.work cimport SLICE_WORK, count_work
 
 from kvnode.base.limits import RESPONSE_BYTES_MAX
 
@@ -52,7 +53,6 @@ cdef enum:
     LONG_CHUNKED = 1
     LONG_STREAM = 2
 
-    SLICE_WORK = 10000           # in units of 100 ns, so a slice takes about 1 ms
     SLICE_BYTES = 262144
     SORT_BYTES_MAX = 268435456   # the memory for the items of all sorted reads together
     TURN_SLICES = 2
@@ -165,6 +165,7 @@ cdef class LongReads:
     cdef size_t sort_space(self) noexcept nogil:
         """Returns the bytes left for a sorted read: at least 1, because 0 means unlimited."""
         cdef size_t used = 0
+        count_work(self.reads.size() // 8)
         for r in self.reads:
             used += (r.state.items_cap + r.txn.range.items_cap) * sizeof(r.state.items[0])
         return SORT_BYTES_MAX - used if used < SORT_BYTES_MAX else 1
@@ -211,7 +212,6 @@ cdef class LongReads:
         r.mode = LONG_STREAM
         if code != CODE_OK:
             return self.end(r, code)
-        r.state.items_bytes_max = self.sort_space()
         r.head.revision = r.state.head_revision
         start_sizing(r, FIRST_KEYS)
         if not self.step_one(reader, r):
@@ -289,14 +289,13 @@ cdef class LongReads:
         cdef int rc
         if r.is_txn:
             return self.step_txn(writer, reader, r)
+        r.state.items_bytes_max = self.sort_space()
         if r.mode == LONG_WHOLE:
             return self.step_whole(reader, r)
         # Both passes of a small message take less than a slice.
         for _ in range(2):
             if r.state.sizing:
-                r.state.work = 0
                 rc = size_slice(reader, r)
-                self.writers.accounts.count_work(self.writers.accounts.of(&r.ref), r.state.work)
                 if rc == RANGE_MORE:
                     return False
                 if rc != REC_OK:
@@ -348,7 +347,6 @@ cdef class LongReads:
     cdef int txn_slice(self, RangeReader reader, LongRead *r) noexcept:
         r.txn.sort_bytes_max = self.sort_space()
         cdef int rc = read_txn_step(&r.txn, reader, SLICE_WORK, SLICE_BYTES, &r.out)
-        self.writers.accounts.count_work(self.writers.accounts.of(&r.ref), r.txn.work)
         return rc
 
     cdef bint end_slice(self, LongRead *r, int rc) except -1:
@@ -408,6 +406,7 @@ cdef class LongReads:
                     uint32_t id) except -1:
         cdef size_t i
         cdef LongRead *r
+        count_work(self.reads.size() // 8)
         for i in range(self.reads.size()):
             r = self.reads[i]
             if (r.ref.id == id and r.ref.conn == conn and r.ref.generation == generation

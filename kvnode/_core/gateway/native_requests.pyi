@@ -4,6 +4,8 @@ from kvnode._core.gateway.native_connections import NativeConnections
 from kvnode._core.gateway.native_streams import NativeStreams
 from kvnode._core.gateway.proposer import Proposer
 
+class Backlog: ...
+
 class NativeRequests:
     def __init__(
         self, conns: NativeConnections, streams: NativeStreams, proposer: Proposer, *,

@@ -5,8 +5,13 @@ server/gateway/native_port calls `drain`, which validates each message on the RO
 Key-value requests go to `proposer` and streams to `native_streams`. Rare messages (HELLO,
 administration) become events for Python. `native_connections` sends the responses.
 
+One message can hold a million requests. After a share of the work, its rest waits in a backlog,
+and so do the later messages of its connection. The connections with a backlog take turns.
+
 docs/protocol.md specifies the messages.
 """
+
+from collections import deque
 
 from libc.errno cimport EINTR
 from libc.stdint cimport INT64_MAX, int64_t, uint8_t, uint32_t, uint64_t
@@ -18,23 +23,36 @@ from kvnode._core.codec.native cimport (
     PIECE_BYTES, PING_BYTES, OP_TAKEN, OP_UNKNOWN, OP_PIECE, OP_RECEIVING, Header, Item,
     read_header,
 )
-from kvnode._core.gateway.native_connections cimport Conn, NativeConnections, event_cost
+from kvnode._core.gateway.native_connections cimport Conn, NativeConnections, event_cost, key_of
 from kvnode._core.gateway.native_sockets cimport NativeSocket
 from kvnode._core.gateway.native_streams cimport NativeStreams
 from kvnode._core.gateway.proposer cimport Proposer, Origin, is_write
 from kvnode._core.gateway.responses cimport RequestHandle
 from kvnode._core.net.zmq_functions cimport ZMQ_DONTWAIT_, zmq_msg
 from kvnode._core.shared.codes cimport *
+from kvnode._core.shared.work cimport (
+    DECODED_PER_WORK, QUEUE_WORK, WORK_REQUEST, count_work, work_done,
+)
 
 from kvnode._core.shared import connection_errors, metrics
 
 cdef enum:
     DRAIN_BYTES = 4194304
+    MESSAGE_BYTES = 64         # the cost of a message in a backlog, besides its bytes
     CHECK_ITEMS = 1024         # memory is checked after this many items of a message
     RECEIVING_US = 100000      # the shortest time between two RECEIVING messages
     SPARED_BYTES = 65536       # this much of a long message is collected even without free memory
     COSTLY_BYTES = 262144      # open requests of this size are too costly to resend on a guess
     CHEAP_BYTES = 1024         # a client with less may resend it, whatever the others have open
+
+
+cdef class Backlog:
+    """The rest of a REQUESTS message, and the messages that have arrived after it."""
+
+    cdef Header header         # its `count` is the number of items left
+    cdef bytes items
+    cdef size_t at
+    cdef object later
 
 
 cdef class NativeRequests:
@@ -50,6 +68,7 @@ cdef class NativeRequests:
         NativeStreams streams
         uint64_t max_request
         object leader, is_moving
+        dict backlogs          # by key_of; the first is next
 
     def __cinit__(self, NativeConnections conns not None, NativeStreams streams not None,
                   Proposer proposer not None, *, max_request_bytes, leader, is_moving):
@@ -59,6 +78,7 @@ cdef class NativeRequests:
         self.max_request = max_request_bytes
         self.leader = leader
         self.is_moving = is_moving
+        self.backlogs = {}
 
     cdef bint should_wait(self, int64_t size) except -1:
         """Returns whether a client should not resend its `size` bytes of pending requests.
@@ -84,7 +104,7 @@ cdef class NativeRequests:
                     t.send_plain(c, OP_RECEIVING, b"")
 
     def drain(self, uint64_t now_us, int most=4096, int64_t pending_max=INT64_MAX) -> int:
-        """Processes up to `most` messages, or about DRAIN_BYTES, and returns their number.
+        """Processes up to `most` messages, or a share of the work, and returns their number.
 
         Afterwards the requests are in the proposer, the read queue or `conns.take_events()`. A
         client that would have more than `pending_max` unanswered bytes is disconnected instead.
@@ -96,10 +116,14 @@ cdef class NativeRequests:
         cdef bint more
         cdef Conn *c
         t.now_us = now_us
+        if self.backlogs:
+            count += 1
+            self.serve_backlog(next(iter(self.backlogs)), pending_max)
+        cdef uint64_t until = work_done() + QUEUE_WORK
         t.z.init(&ident)
         t.z.init(&body)
         t.z.init(&extra)
-        while count < most and total < DRAIN_BYTES:
+        while count < most and total < DRAIN_BYTES and work_done() < until:
             if t.z.recv(&ident, t.sock, ZMQ_DONTWAIT_) < 0:
                 t.sockets.emptied = True
                 break
@@ -124,6 +148,54 @@ cdef class NativeRequests:
         t.z.close(&body)
         t.z.close(&extra)
         return count
+
+    cdef int serve_backlog(self, uint64_t key, int64_t pending_max) except -1:
+        cdef NativeConnections t = self.conns
+        cdef Backlog backlog = self.backlogs.pop(key)
+        cdef Conn *c = t.find(<uint32_t> key, key >> 32)
+        if c == NULL:
+            return 0
+        c.seen_us = t.now_us
+        if c.account.in_bytes > pending_max:
+            metrics.CLIENTS_ENDED.add()
+            t.disconnect(c)
+            return 0
+        try:
+            self.resume(c, backlog)
+        except Exception as error:
+            connection_errors.report(error)
+            t.disconnect(c)
+        return 0
+
+    cdef int resume(self, Conn *c, Backlog backlog) except -1:
+        """Does a share of a backlog that is not listed, and lists what is left."""
+        cdef uint64_t until = work_done() + QUEUE_WORK
+        cdef bytes message
+        holder = self.conns.holder_of[c.number]
+        if backlog.items is not None:
+            if not self.take_items(
+                    c, &backlog.header, backlog.items, len(backlog.items), &backlog.at):
+                holder.add(-len(backlog.items))
+                backlog.items = None
+        while c.used and backlog.items is None and backlog.later and work_done() < until:
+            message = backlog.later.popleft()
+            holder.add(-MESSAGE_BYTES - len(message))
+            count_work(WORK_REQUEST)
+            self.on_message(c, message, len(message))
+            if key_of(c) in self.backlogs:       # this message has a rest too
+                (<Backlog> self.backlogs[key_of(c)]).later = backlog.later
+                return 0
+        if c.used and (backlog.items is not None or backlog.later):
+            self.backlogs[key_of(c)] = backlog
+        return 0
+
+    cdef int postpone(self, Conn *c, bytes message) except -1:
+        """Adds a message to the connection's backlog."""
+        (<Backlog> self.backlogs[key_of(c)]).later.append(message)
+        self.conns.holder_of[c.number].add(MESSAGE_BYTES + len(message))
+        if c.account.in_bytes > 3 * self.conns.accounts.one_max:     # far beyond its credit
+            self.conns.fail(c, CODE_TOO_MANY_REQUESTS, b"credit exceeded")
+        return 0
 
     cdef int64_t next_frame(self, zmq_msg *frame) except -1:
         """Receives a further frame of a message. Returns its size with the shortest ZMTP header."""
@@ -153,6 +225,8 @@ cdef class NativeRequests:
     cdef int on_message(self, Conn *c, const uint8_t *p, size_t n) except -1:
         cdef NativeConnections t = self.conns
         cdef const Header *h = read_header(p, n)
+        if self.backlogs and key_of(c) in self.backlogs:
+            return self.postpone(c, p[:n])
         if h == NULL:
             return t.fail(c, CODE_MALFORMED, b"a message must start with the 32-byte header, "
                           b"whose first bytes are KVN1")
@@ -222,13 +296,32 @@ cdef class NativeRequests:
     cdef int on_requests(self, Conn *c, const Header *h, const uint8_t *p, size_t n) except -1:
         cdef NativeConnections t = self.conns
         cdef size_t at = 0
-        cdef uint32_t i
-        cdef const Item *item
+        cdef Header rest = h[0]
         if h.session != 0 and h.session != c.session:
             return t.fail(c, CODE_OUTCOME_UNKNOWN, b"not the session of this connection's HELLO")
+        if not self.take_items(c, &rest, p, n, &at):
+            return 0
+        cdef Backlog backlog = Backlog()
+        backlog.header, backlog.items, backlog.later = rest, p[at:n], deque()
+        self.backlogs[key_of(c)] = backlog
+        t.holder_of[c.number].add(n - at)
+        return 0
+
+    cdef bint take_items(self, Conn *c, Header *h, const uint8_t *p, size_t n,
+                         size_t *position) except -1:
+        """Takes items from *position on. Returns True if h.count more must wait for a turn."""
+        cdef NativeConnections t = self.conns
+        cdef uint64_t until = work_done() + QUEUE_WORK
+        cdef size_t at = position[0]
+        cdef uint32_t i
+        cdef const Item *item
         if (login := t.login_of[c.number]) is not None and login.has_expired():
             c.user = USER_INVALID
         for i in range(h.count):
+            if work_done() >= until:
+                h.count -= i
+                position[0] = at
+                return True
             if i % CHECK_ITEMS == CHECK_ITEMS - 1:
                 t.accounts.check()
                 if t.accounts.exhausted:
@@ -242,6 +335,7 @@ cdef class NativeRequests:
             c.inflight += item.size + ITEM_BYTES
             if c.inflight > c.credit:
                 return t.fail(c, CODE_TOO_MANY_REQUESTS, b"credit exceeded")
+            count_work(WORK_REQUEST + item.size // DECODED_PER_WORK)
             self.on_item(c, item, Origin(h.session, item.sequence, h.lowest), p + at)
             if not c.used:
                 return 0                         # it was disconnected at its memory limit

@@ -19,7 +19,7 @@ Invariants:
   7. While a disk is full, only writes that can't add data are proposed.
   8. Under a memory limit, a delete that can't fit is refused. Other deletes, and revokes, count as
      scans by their share of the memory. So those that reach the log together fit together.
-     They wait for their estimate, and a turn begins estimates only for ESTIMATES_NS.
+     They wait for their estimate, which counts towards their client's share of a turn.
 
 envelope.pyx describes the layout of groups and results.
 """
@@ -27,8 +27,10 @@ envelope.pyx describes the layout of groups and results.
 from cython.operator cimport dereference
 from libc.stdlib cimport calloc, free, malloc
 from libc.string cimport memcpy, memset
+from libcpp cimport bool as cpp_bool
+from libcpp.algorithm cimport stable_sort
 
-from kvnode._core.auth.grants cimport grants_request
+from kvnode._core.auth.grants cimport GRANTS_UNDECIDED, grants_request
 from kvnode._core.bytes.buf cimport (
     kv_arena, kv_arena_free, kv_arena_init, kv_arena_reset, kv_buf_clear, kv_buf_free,
     kv_buf_trim, kv_put_bytes, kv_rd, kv_rd_init, kv_slice, kv_store_u32,
@@ -55,6 +57,9 @@ from kvnode._core.shared.counters cimport (
 )
 from kvnode._core.shared.meters cimport meter_now_ns
 from kvnode._core.shared.request_meters cimport meter_response
+from kvnode._core.shared.work cimport (
+    BYTES_PER_WORK, DECODED_PER_WORK, QUEUE_WORK, WORK_REQUEST, count_work, work_done,
+)
 
 from kvnode.base.codes import REQUESTS
 from kvnode.base.errors import DecodeError
@@ -69,7 +74,6 @@ cdef enum:
     ARENA_KEEP_REQUEST_BYTES = 65536     # a decoded Txn is up to 36 times its size
     DELETES_PART = 4             # of the memory: other gateways add to the same entry
     NEEDS_ESTIMATE = 1 << 30     # in the flags of a waiting write
-    ESTIMATES_NS = 2_000_000
     SHORTAGE_ALL = 2             # storage/disk_space.Shortage
 
 cdef size_t overhead_bytes = GRPC_OVERHEAD_BYTES
@@ -107,9 +111,11 @@ cdef uint64_t memory_for(Proposer proposer, uint32_t user, int kind, kv_slice bo
     if not isinstance(found, RangeReader):
         return 0
     cdef RangeReader reader = found
+    count_work(body.n // DECODED_PER_WORK)
     admission.use_snapshot(reader)
-    if admission.on and grants_request(
-            &admission.grants, &reader.store.ops, reader.txn, user, kind, body) != CODE_OK:
+    cdef int code = grants_request(
+        &admission.grants, &reader.store.ops, reader.txn, user, kind, body)
+    if code != CODE_OK and code != GRANTS_UNDECIDED:
         return 0
     size = delete_memory(reader, kind, body, proposer.delete_bytes_max, &proposer.arena)
     if body.n > ARENA_KEEP_REQUEST_BYTES:
@@ -125,6 +131,10 @@ cdef bint charge_deletes(Proposer proposer, Waiting *w) except -1:
     cdef uint64_t scans = w.flags - NEEDS_ESTIMATE
     w.flags = min(scans + memory * DELETES_PART * scans_max // memory_max, scans_max)
     return memory <= memory_max or w.kind == KIND_LEASE_REVOKE      # a lease would expire anyway
+
+
+cdef cpp_bool has_waited_longer(Account *a, Account *b) noexcept nogil:
+    return a.served_turn < b.served_turn
 
 
 cdef size_t summary_bytes(const uint8_t *p, size_t n) noexcept nogil:
@@ -288,51 +298,45 @@ cdef class Proposer:
     def release_waiting(self) -> bool:
         """Starts the waiting requests of clients that have space again. Call it after each turn.
 
-        Returns whether another turn is needed.
+        The clients that have waited longest go first. Returns whether another turn is needed.
         """
         cdef MemoryAccounts accounts = self.accounts
-        cdef vector[Account *] todo, served
+        cdef vector[Account *] todo
         cdef vector[RequestHandle] too_large
         cdef Waiting *w
         cdef int _
-        cdef bint progressed = False, estimated, needs_estimate
-        cdef uint64_t estimates_until = 0
+        cdef bint progressed = False
+        cdef uint64_t before, until = work_done() + QUEUE_WORK
         accounts.turn += 1
         self.scans_wait = False
         todo.swap(accounts.backlogged)
+        stable_sort(todo.begin(), todo.end(), &has_waited_longer)
         for a in todo:
-            scans_before = self.open_scans
-            estimated = False
             for _ in range(<int> RELEASE_MAX):
                 if a.waiting.empty() or accounts.full(a):
                     break
+                before = work_done()
+                if before >= until or accounts.used_allowance(a):
+                    progressed = True
+                    break
                 w = &a.waiting.front()
                 if self.writers.of(&w.ref).alive(&w.ref):
-                    needs_estimate = (w.flags & NEEDS_ESTIMATE) != 0
-                    if needs_estimate:
-                        progressed = True
-                        if estimates_until == 0:
-                            estimates_until = meter_now_ns() + ESTIMATES_NS
-                        elif meter_now_ns() > estimates_until:
-                            break
                     if w.kind == KIND_RANGE:
                         self.queue.enqueue(&w.ref, w.flags, w.body.data(), w.body.size())
-                    elif needs_estimate and not charge_deletes(self, w):
-                        too_large.push_back(w.ref)
-                    elif not self.add_write(w.ref, w.kind, &w.origin, w.body.data(), w.body.size(),
-                                            w.flags):
-                        break
+                    else:
+                        if w.flags & NEEDS_ESTIMATE and not charge_deletes(self, w):
+                            too_large.push_back(w.ref)
+                        elif not self.add_write(w.ref, w.kind, &w.origin, w.body.data(),
+                                                w.body.size(), w.flags):
+                            break
+                        accounts.charge_work(a, work_done() - before)
                     progressed = True
-                    estimated |= needs_estimate
+                count_work(WORK_REQUEST + w.body.size() // BYTES_PER_WORK)
                 accounts.pop_waiting(a)
             if a.waiting.empty():
                 accounts.unref(a)
-            elif estimated or self.open_scans > scans_before:
-                served.push_back(a)
             else:
                 accounts.backlogged.push_back(a)
-        for a in served:
-            accounts.backlogged.push_back(a)
         for ref in too_large:       # last, because a response may close its client's account
             self.writers.of(&ref).refuse(&ref, CODE_DELETE_TOO_LARGE)
         return progressed

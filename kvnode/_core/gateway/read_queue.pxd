@@ -54,6 +54,8 @@ cdef class ReadQueue:
     cdef int note(self, const ReadItem *item, kv_slice body, int code, size_t size) except -1
     cdef int refuse_set(self, ReadSet *s, int code) except -1
     cdef int serve(self, RangeReader reader, ReadSet *s) except -1
+    cdef int serve_range(self, RangeReader reader, ResponseWriter writer, ReadItem *item,
+                         const uint8_t *p) except -1
     cdef int resolve_time(self, RangeReader reader, RangeReq *req, kv_slice *body) except -1
     cdef int serve_txn(self, RangeReader reader, ReadItem *item, const uint8_t *p) except -1
     cdef int serve_short(self, RangeReader reader, ResponseWriter writer, ReadItem *item,

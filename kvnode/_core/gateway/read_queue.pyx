@@ -11,6 +11,7 @@ Invariants:
   2. A Range that takes more than a slice continues in `long_reads` and does not delay other reads.
   3. If a client does not read its responses, its reads wait in its account until it does.
   4. Read permission is checked in the snapshot that answers the read.
+  5. Reads also wait there once their client, or all clients, have had their share of the turn.
 """
 
 from libcpp.algorithm cimport swap
@@ -21,11 +22,12 @@ from kvnode._core.codec.kv_messages cimport decode_range
 from kvnode._core.admission.memory_accounts cimport Account
 from kvnode._core.gateway.long_reads cimport read_code, read_slice
 from kvnode._core.mvcc.ranges cimport (
-    RANGE_MORE, RangeState, range_counts, range_free, range_init, reader_serve,
+    RANGE_MORE, RangeState, range_free, range_init, reader_serve,
 )
 from kvnode._core.shared.codes cimport *
 from kvnode._core.shared.meters cimport meter_now_ns
 from kvnode._core.shared.request_meters cimport meter_range, meter_ranges, meter_response
+from kvnode._core.shared.work cimport DECODED_PER_WORK, QUEUE_WORK, count_work, work_done
 
 
 cdef inline size_t set_bytes(ReadSet *s) noexcept nogil:
@@ -151,12 +153,8 @@ cdef class ReadQueue:
     cdef int serve(self, RangeReader reader, ReadSet *s) except -1:
         cdef Account *account
         cdef ResponseWriter writer
-        cdef kv_buf *out
         cdef const uint8_t *p
-        cdef kv_slice body
-        cdef size_t base
-        cdef RangeReq req
-        cdef int code
+        cdef uint64_t before, until = work_done() + QUEUE_WORK
         if s.items.empty():
             return 0
         self.longs.queued_ns, self.started_ns = s.since_ns, meter_now_ns()
@@ -168,36 +166,48 @@ cdef class ReadQueue:
                 self.note(&item, kv_slice(p, item.n), CODE_CANCELLED, 0)
                 continue
             account = self.accounts.of(&item.ref)
-            if self.accounts.full(account) or self.accounts.used_allowance(account):
+            before = work_done()
+            if (self.accounts.full(account) or self.accounts.used_allowance(account)
+                    or before >= until):
                 self.accounts.wait(&item.ref, KIND_RANGE, item.flags, NULL, p, item.n)
                 continue
+            count_work(item.n // DECODED_PER_WORK)
             if item.flags & READ_TXN:
                 self.serve_txn(reader, &item, p)
-                continue
-            code = decode_range(p, item.n, &req)
-            if code == CODE_OK and self.admission.on and item.ref.user != USER_NODE:
-                code = self.admission.read(reader, item.ref.user, req.key, req.range_end)
-            body = kv_slice(p, item.n)
-            if code == CODE_OK and req.time_ms:
-                code = self.resolve_time(reader, &req, &body)
-            if code:
-                self.note(&item, body, code, 0)
-                writer.refuse(&item.ref, code)
-                meter_range(code)
-            elif item.flags & READ_STREAM:
-                self.longs.start_stream(&item.ref, body.p, body.n, &self.head, reader)
-            elif req.range_end.n:
-                self.serve_short(reader, writer, &item, &req, body)
             else:
-                out = writer.open_response(&item.ref)
-                base = out.n
-                code = reader_serve(reader, KIND_RANGE, body.p, body.n, &self.head, out)
-                self.note(&item, body, code, 0 if code else out.n - base)
-                writer.close_response(&item.ref, code)
-                meter_range(code)
+                self.serve_range(reader, writer, &item, p)
+            self.accounts.charge_work(account, work_done() - before)
         cdef uint64_t ended = meter_now_ns()
         meter_ranges(ended - self.started_ns, ended - s.since_ns)
         clear_set(s)
+        return 0
+
+    cdef int serve_range(self, RangeReader reader, ResponseWriter writer, ReadItem *item,
+                         const uint8_t *p) except -1:
+        cdef kv_buf *out
+        cdef size_t base
+        cdef RangeReq req
+        cdef int code = decode_range(p, item.n, &req)
+        if code == CODE_OK and self.admission.on and item.ref.user != USER_NODE:
+            code = self.admission.read(reader, item.ref.user, req.key, req.range_end)
+        cdef kv_slice body = kv_slice(p, item.n)
+        if code == CODE_OK and req.time_ms:
+            code = self.resolve_time(reader, &req, &body)
+        if code:
+            self.note(item, body, code, 0)
+            writer.refuse(&item.ref, code)
+            meter_range(code)
+        elif item.flags & READ_STREAM:
+            self.longs.start_stream(&item.ref, body.p, body.n, &self.head, reader)
+        elif req.range_end.n:
+            self.serve_short(reader, writer, item, &req, body)
+        else:
+            out = writer.open_response(&item.ref)
+            base = out.n
+            code = reader_serve(reader, KIND_RANGE, body.p, body.n, &self.head, out)
+            self.note(item, body, code, 0 if code else out.n - base)
+            writer.close_response(&item.ref, code)
+            meter_range(code)
         return 0
 
     cdef int resolve_time(self, RangeReader reader, RangeReq *req, kv_slice *body) except -1:
@@ -236,10 +246,6 @@ cdef class ReadQueue:
             phase = st.phase
             st.items_bytes_max = self.longs.sort_space()
             rc = read_slice(reader, &st, out)
-            if rc == RANGE_MORE and range_counts(&st):
-                # Sorting ends a slice, so even a short sorted Range needs a second one.
-                rc = read_slice(reader, &st, out)
-            self.accounts.count_work(self.accounts.of(&item.ref), st.work)
             if rc == RANGE_MORE:
                 self.longs.take(&item.ref, body.p, body.n, &st, phase, &self.head, out.p + base,
                                 out.n - base)

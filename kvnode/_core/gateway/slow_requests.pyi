@@ -2,6 +2,8 @@ from collections.abc import Callable
 
 from kvnode._core.admission.memory_accounts import MemoryAccounts
 
+def outline(message: memoryview) -> dict[int, tuple[int, memoryview, memoryview]]: ...
+
 class SlowRequests:
     room: int
     missed: int

@@ -7,10 +7,41 @@ Invariant: a fast request costs one comparison, with a time that its caller has 
 """
 
 from libc.stdint cimport INT64_MAX
+from libc.string cimport memset
 
 from kvnode._core.admission.memory_accounts cimport Account, client_of
+from kvnode._core.bytes.protobuf_fields cimport Fields, delimited_number, fields_of, next_field
 from kvnode._core.bytes.slices cimport bytes_of
 from kvnode._core.shared.meters cimport meter_now_ns
+
+cdef enum:
+    NUMBERS = 65               # a Compare's range_end has the number 64
+    FIELDS_MAX = 200_000
+
+
+def outline(message):
+    """Returns {number: (count, first, last)} for the fields that hold bytes or messages.
+
+    `message` is a memoryview, and so are `first` and `last`. It looks at FIELDS_MAX fields.
+    """
+    cdef const unsigned char[::1] data = message
+    cdef const unsigned char *start = &data[0]
+    cdef Fields f = fields_of(start, data.shape[0])
+    cdef size_t counts[NUMBERS]
+    cdef kv_slice first[NUMBERS]
+    cdef kv_slice last[NUMBERS]
+    cdef size_t n, seen = 0
+    memset(counts, 0, sizeof(counts))
+    while seen < FIELDS_MAX and next_field(&f):
+        seen += 1
+        n = delimited_number(&f)
+        if n < NUMBERS:
+            first[n] = first[n] if counts[n] else f.data
+            last[n] = f.data
+            counts[n] += 1
+    return {n: (counts[n], message[first[n].p - start:][:first[n].n],
+                message[last[n].p - start:][:last[n].n])
+            for n in range(1, NUMBERS) if counts[n]}
 
 
 cdef class SlowRequests:

@@ -24,11 +24,12 @@ Invariants:
   5. A client with many large requests waits. A stream's window covers the rest of a large message
      only after that is reserved, and a connection reserves up to a quarter of its limit. While
      streams wait for this, all windows are narrow, so that only small requests pass.
+  6. Input gets one share of work between two flushes. Connections with more take turns.
 """
 
 from cython.operator cimport dereference
 from libc.stdint cimport int32_t, int64_t, uint8_t, uint32_t, uint64_t
-from libc.string cimport memcpy, strlen
+from libc.string cimport memcpy
 from libcpp.set cimport set as ordered_set
 from libcpp.vector cimport vector
 
@@ -42,11 +43,13 @@ from kvnode._core.http2.calls cimport (
     GRPC_CODES, GRPC_DEADLINE_EXCEEDED, GRPC_INTERNAL, GRPC_INVALID_ARGUMENT,
     GRPC_UNIMPLEMENTED, GRPC_UNKNOWN,
 )
+from kvnode._core.http2.header_fields cimport is_base64, parse_timeout, starts_with, static_field
 from kvnode._core.http2.nghttp2 cimport *
 from kvnode._core.http2.python_calls cimport PythonStreams
 from kvnode._core.http2.streams cimport (
     RESERVE_BYTES, Route, Stream, add_metadata, equals, is_open, metadata_of, missing_input,
 )
+from kvnode._core.shared.work cimport QUEUE_WORK, work_done
 
 from kvnode._core.shared import connection_errors, metrics
 from kvnode.base.limits import CONNECTION_BYTES, TLS_CONNECTION_BYTES
@@ -66,6 +69,7 @@ cdef extern from *:
 
 cdef enum:
     READ_BYTES = 262144
+    PIECE_BYTES = 2048             # the work is checked after this much input
     SHORT_READ_BYTES = 16384       # for a connection that may have to pause
     LARGE_HEADERS_BYTES = 4096     # HPACK fits thousands of these into one read
     WRITE_BYTES = 262144
@@ -251,11 +255,6 @@ provider.read_callback = size_data
 # --- header fields --------------------------------------------------------------------------------
 
 
-cdef inline nghttp2_nv static_field(const char *name, const char *value) noexcept:
-    return nghttp2_nv(<uint8_t *> name, <uint8_t *> value, strlen(name), strlen(value),
-                      NGHTTP2_NV_FLAG_NO_COPY_NAME | NGHTTP2_NV_FLAG_NO_COPY_VALUE)
-
-
 cdef size_t fill_trailers(nghttp2_nv *fields, Stream *s) noexcept:
     """Fills in two fields and returns how many of them to send."""
     cdef int status = s.status if 0 <= s.status < GRPC_CODES else GRPC_UNKNOWN
@@ -265,43 +264,13 @@ cdef size_t fill_trailers(nghttp2_nv *fields, Stream *s) noexcept:
     return 2 if s.text.n else 1
 
 
-cdef const char *TIMEOUT_UNITS = b"HMSmu"
-cdef int64_t[5] TIMEOUT_UNIT_US = [3_600_000_000LL, 60_000_000, 1_000_000, 1000, 1]
-
-
-cdef int64_t parse_timeout(kv_slice text) noexcept:
-    """Returns a grpc-timeout in microseconds, or -1 if it is malformed."""
-    cdef int64_t count = 0
-    cdef size_t i
-    if text.n < 2 or text.n > 9:
-        return -1
-    for i in range(text.n - 1):
-        if not c'0' <= text.p[i] <= c'9':
-            return -1
-        count = count * 10 + text.p[i] - c'0'
-    for i in range(5):
-        if text.p[text.n - 1] == TIMEOUT_UNITS[i]:
-            return count * TIMEOUT_UNIT_US[i]
-    return (count + 999) // 1000 if text.p[text.n - 1] == c'n' else -1
-
-
-cdef inline bint starts_with(kv_slice text, const char *prefix) noexcept:
-    return equals(kv_slice(text.p, min(text.n, strlen(prefix))), prefix)
-
-
-cdef bint is_base64(kv_slice text) noexcept:
-    cdef uint8_t c
-    for c in text.p[:text.n]:
-        if not (c'A' <= c <= c'Z' or c'a' <= c <= c'z' or c'0' <= c <= c'9' or c in b"+/=,"):
-            return False
-    return True
-
-
 cdef class Http2(PythonStreams):
     """All HTTP/2 connections of a gateway."""
 
     cdef dict conns                    # the open Connections, as keys
     cdef list dirty                    # connections that may have output
+    cdef list backlog                  # connections with unread input; the first is next
+    cdef uint64_t input_work           # since the last flush
     cdef kv_buf scratch                # the bytes of the next write
     cdef readonly bytearray buffer     # all connections read into this
     cdef readonly object short_buffer  # its first SHORT_READ_BYTES
@@ -328,6 +297,7 @@ cdef class Http2(PythonStreams):
         self.buffer = bytearray(READ_BYTES)
         self.short_buffer = memoryview(self.buffer)[:SHORT_READ_BYTES]
         self.conns = {}
+        self.backlog = []
         self.dirty = []
 
     def __dealloc__(self):
@@ -376,13 +346,16 @@ cdef class Http2(PythonStreams):
         finally:
             self.busy = False
             kv_buf_trim(&self.scratch, SCRATCH_KEEP)
+        self.input_work = 0
+        while self.backlog and self.input_work < QUEUE_WORK:
+            (<Connection> self.backlog.pop(0)).resume_input()
         # An unblocked method may need another turn. A caller that is in the middle of a turn would
         # assume that on_work refers to the current one.
         if unblocked and self.on_unblocked is not None:
             self.on_unblocked()
         elif unblocked:
             self.request_flush()
-        if self.touched.size() or self.dirty:
+        if self.touched.size() or self.dirty or self.backlog:
             self.request_flush()
             return True
         return False
@@ -434,6 +407,7 @@ cdef class Connection:
     cdef Account *account
     cdef Stream *streams               # the first of a linked list
     cdef object error                  # raised in a callback
+    cdef bytes unread                  # input that waits for a turn, or None
     cdef bint dirty                    # in Http2.dirty
     cdef bint write_paused
     cdef bint read_paused
@@ -555,17 +529,38 @@ cdef class Connection:
         self.read_us = http2.now()
         self.ping_sent_us = 0
         http2.busy = http2.reading = True
-        cdef ssize_t consumed = nghttp2_session_mem_recv(self.session, p, n)
+        cdef bint failed = False
+        cdef size_t piece
+        cdef uint64_t before
+        while n and not failed and self.unread is None and http2.input_work < QUEUE_WORK:
+            piece, before = min(n, <size_t> PIECE_BYTES), work_done()
+            failed = nghttp2_session_mem_recv(self.session, p, piece) != <ssize_t> piece
+            http2.input_work += work_done() - before
+            p, n = p + piece, n - piece
         http2.busy = http2.reading = False
         self.raise_deferred()
-        if consumed != <ssize_t> n:
+        if failed:
             # The input is not HTTP/2, or nghttp2 is out of memory. No error can be sent.
             self.close()
             return http2.request_flush()
+        if n:
+            if self.unread is None:
+                http2.backlog.append(self)
+            self.unread = (self.unread or b"") + p[:n]
+            self.holder.add(n)
         self.reading_us += http2.now() - self.read_us
         http2.accounts.check()
         self.throttle()
         return self.request_write()
+
+    cdef int resume_input(self) except -1:
+        unread, self.unread = self.unread, None
+        self.holder.add(-len(unread))
+        try:
+            self.received(unread)
+        except Exception as error:
+            self.fail(error)
+        return 0
 
     cdef int raise_deferred(self) except -1:
         if self.error is not None:
@@ -581,6 +576,7 @@ cdef class Connection:
         if self.session == NULL:
             return 0
         cdef bint pause = (self.http2.accounts.overloaded or self.reading_us > READ_US
+                           or self.unread is not None
                            or self.write_paused and self.uses_half_of_limit())
         if self.reserved > SHORT_READ_BYTES:
             pause = pause or self.holder.must_wait((<object> self).throttle)

@@ -19,6 +19,7 @@ from kvnode._core.bytes.slices cimport slice_of
 from kvnode._core.admission.memory_accounts cimport Holder
 from kvnode._core.http2.calls cimport GRPC_INTERNAL, GRPC_RESOURCE_EXHAUSTED, PREFIX_BYTES, Methods
 from kvnode._core.http2.streams cimport metadata_of, write_prefix
+from kvnode._core.shared.work cimport WORK_PYTHON, count_work
 
 from kvnode._core.shared import connection_errors
 
@@ -109,6 +110,7 @@ cdef class PythonCall:
         self.on_message = self.on_half_close = self.on_gone = self.on_writable = None
 
     cdef int run(self, callback, tuple arguments=()) except -1:
+        count_work(WORK_PYTHON)
         try:
             if callback is not None:
                 callback(*arguments)
@@ -286,7 +288,12 @@ cdef class LocalCall(LocalClient):
             self.streams.take_output(s, chunk, len(chunk))
             self.chunks.append(chunk)
             self.holder.add(len(chunk))
-            if self.left == 0:
+            if not s.route.server_streams and <int64_t> self.left > self.streams.accounts.one_max:
+                # Python would decode it in one turn, into several times its size.
+                self.cancel()
+                self.run(self.on_end, GRPC_RESOURCE_EXHAUSTED, "the response is larger than "
+                         "--max-client-bytes: read fewer keys at a time, or use gRPC")
+            elif self.left == 0:
                 message, self.chunks = b"".join(self.chunks), []
                 self.holder.add(-len(message))
                 self.run(self.on_message, message)

@@ -37,6 +37,7 @@ from kvnode._core.http2.calls cimport (
 )
 from kvnode._core.shared.codes cimport NEED_NOTHING
 from kvnode._core.shared.meters cimport Counter, Histogram, meter_now_ns
+from kvnode._core.shared.work cimport DECODED_PER_WORK, WORK_PYTHON, WORK_REQUEST, count_work
 
 from kvnode._core.shared import metrics
 from kvnode.base.codes import NEEDS, Need
@@ -412,7 +413,9 @@ cdef class Streams(Calls):
         inflate = zlib.decompressobj(wbits=31)
         try:
             message = inflate.decompress(p[PREFIX_BYTES:n], self.max_message_bytes + 1)
+            count_work(len(message) // DECODED_PER_WORK)
         except zlib.error as error:
+            count_work(self.max_message_bytes // DECODED_PER_WORK)
             return self.refuse(s, GRPC_INTERNAL, b"grpc: failed to decompress the received message:"
                                b" %s" % str(error).encode())
         if <uint64_t> len(message) > self.max_message_bytes:
@@ -426,6 +429,7 @@ cdef class Streams(Calls):
     cdef int hand_over(self, Stream *s, const uint8_t *p, size_t n) except -1:
         """Passes a message to its method if it is admitted, and parks it otherwise."""
         cdef Route *r = s.route
+        count_work(WORK_REQUEST + n // DECODED_PER_WORK)
         if r.need != NEED_NOTHING and (s.parked or self.admission.admit(s.user, r.need)):
             return self.park(s, p[:n])
         return (<Methods> r.methods).on_message(s.call, r.method, p, n)
@@ -435,6 +439,7 @@ cdef class Streams(Calls):
         key = (s.call.number, s.call.generation)
         if self.accounts.exhausted:
             return self.refuse_for_memory(s)
+        count_work(WORK_PYTHON)
         self.charge(s.call, PARKED_BYTES + len(message or b""))
         self.parked.setdefault(key, []).append(message)
         if not s.parked:

@@ -1,6 +1,6 @@
 """Leases in the state machine: their records and attached keys; grant, revoke and checkpoint.
 
-requests.pyx executes the requests, lease_calls.pyx and lease_clock.pyx read leases, and writer.pyx
+requests.pyx executes the requests, lease_listings and lease_clock read leases, and writer.pyx
 attaches keys (mvcc/lease_keys.pxd). There is no clock here. A lease ends when its revoke is
 applied, and its remaining time is the one from its last checkpoint.
 

@@ -7,7 +7,7 @@ Invariants:
 1. Costs count keys and logical bytes. They never depend on pages, on freeing, or on which member
    responds. So every member and every replay reaches the same verdict.
 2. The most expensive operation of a request is free. One operation may cover a store of any size.
-   Patterns, sorting by value and reading old revisions are never free.
+   Patterns, sorting by value, reading old revisions and a batch without writes are never free.
 3. An exhausted budget stays exhausted until the request ends.
 """
 
@@ -15,11 +15,11 @@ from libc.stdint cimport INT64_MAX, uint32_t
 
 from kvnode._core.codec.kv_messages cimport SORT_BY_KEY, SORT_BY_VALUE, SORT_DESCEND
 from kvnode._core.mvcc.key_index cimport (
-    Meta, index_at, index_get, iter_close, iter_init, iter_next, meta_kv_bytes,
+    Meta, index_at, index_get, iter_close, iter_next, meta_kv_bytes,
 )
 from kvnode._core.mvcc.ranges cimport has_filters
 from kvnode._core.mvcc.records cimport Record, exists, must, read_head
-from kvnode._core.mvcc.writer cimport put_prepare
+from kvnode._core.mvcc.writer cimport put_prepare, writer_scan
 from kvnode._core.shared.codes cimport CODE_NO_SPACE, CODE_OK, CODE_TOO_MUCH_WORK
 
 
@@ -29,11 +29,14 @@ cdef void reset_work(Budget *b) noexcept nogil:
 
 
 cdef int charge_work(Budget *b, uint64_t work) noexcept nogil:
-    b.largest = max(b.largest, work)
+    if not is_readers_batch(b):
+        b.largest = max(b.largest, work)
     return charge_fully(b, work)
 
 
 cdef int charge_fully(Budget *b, uint64_t work) noexcept nogil:
+    if is_readers_batch(b) and work > COST_SCAN:
+        work = COST_SCAN + READER_WEIGHT * (work - COST_SCAN)
     b.work += work
     return CODE_TOO_MUCH_WORK if exhausted(b) else CODE_OK
 
@@ -87,7 +90,7 @@ cdef int admit_put(Writer *w, Budget *b, const PutReq *r, uint64_t *stored) exce
 cdef int64_t delete_cost(Writer *w, const DeleteReq *r) except -1 nogil:
     cdef uint64_t work = start_cost(r.range_end)
     cdef IndexIter it
-    iter_init(&it, w.ops, w.txn, r.key, r.range_end)
+    writer_scan(w, &it, r.key, r.range_end)
     while exists(iter_next(&it)):
         work += step_cost(&it, w.compacted)
         if meta_live(&it.meta):
@@ -115,7 +118,7 @@ cdef int64_t range_cost(Writer *w, const RangeReq *r, uint64_t work_max) except 
     cdef uint64_t reads = READS_PER_SORTED_VALUE if r.sort_target == SORT_BY_VALUE else 1
     cdef int64_t records_left = records_read_max(r)
     cdef IndexIter it
-    iter_init(&it, w.ops, w.txn, r.key, r.range_end)
+    writer_scan(w, &it, r.key, r.range_end)
     while not 0 < work_max < work and exists(iter_next(&it)):
         work += step_cost(&it, w.compacted)
         if it.meta.mod_main > revision:

@@ -4,6 +4,7 @@ from libc.stdint cimport int64_t, uint64_t
 
 from kvnode._core.bytes.buf cimport kv_buf
 from kvnode._core.codec.kv_messages cimport Compare, RangeReq
+from kvnode._core.mvcc.gaps cimport Gaps
 from kvnode._core.storage.store cimport kv_store
 
 # The state that a compare sees.
@@ -14,6 +15,7 @@ ctypedef struct CompareView:
     uint64_t floor            # records up to this revision may have been freed
     int64_t uncounted         # tombstones up to this revision cost no work
     kv_buf *scratch           # for chunked values
+    Gaps *gaps                # NULL in a gateway
 
 # A compare in progress. It starts as all zeros, and can be reused once it has finished.
 ctypedef struct CompareRun:

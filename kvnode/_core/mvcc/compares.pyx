@@ -17,7 +17,7 @@ from kvnode._core.codec.kv_messages cimport (
 )
 from kvnode._core.mvcc.budget cimport COST_READ, read_cost, step_cost
 from kvnode._core.mvcc.key_index cimport (
-    IndexIter, index_at, iter_close, iter_init, iter_next, meta_live,
+    IndexIter, index_at, iter_close, iter_init, iter_next, iter_use_gaps, meta_live,
 )
 from kvnode._core.mvcc.ranges cimport RANGE_MORE
 from kvnode._core.mvcc.records cimport (
@@ -93,6 +93,7 @@ cdef int compare_step(CompareRun *run, const CompareView *view, const Compare *c
     run.holds = True
     run.work = 0
     iter_init(&it, view.ops, view.txn, start, c.range_end)
+    iter_use_gaps(&it, view.gaps)
     while run.holds and (rc := iter_next(&it)) == REC_OK:
         if work_max and run.work >= work_max:
             rc = RANGE_MORE

@@ -73,13 +73,11 @@ ctypedef struct Span:
 
 # Chooses the blocks after the one of `key`, up to `end` ("\0": no end). With `empty`, it chooses
 # only blocks that seem to have no live key. The state is SPAN_NONE if there is nothing to choose.
-# Both functions add to *work, in the units of range_step.
 cdef int span_choose(Span *s, const kv_store *ops, void *txn, kv_slice key, kv_slice end,
-                     uint64_t revision, bint empty, uint64_t *work) noexcept nogil
-# Continues until the state changes or *work reaches work_max (0: no bound). Each call may use a
+                     uint64_t revision, bint empty) noexcept nogil
+# Continues until the state changes or work_done() reaches `until`. Each call may use a
 # newer snapshot.
-cdef int span_rewind(Span *s, const kv_store *ops, void *txn, uint64_t work_max,
-                     uint64_t *work) noexcept nogil
+cdef int span_rewind(Span *s, const kv_store *ops, void *txn, uint64_t until) noexcept nogil
 cdef void span_free(Span *s) noexcept nogil
 
 # --- checking ----------------------------------------------------------------------------------
@@ -97,7 +95,6 @@ ctypedef struct ChangeIter:
     Position after
     Scan scan
     kv_slice rest             # of the current chunk
-    uint64_t cost             # so far, in changes
 
 cdef void changes_open(ChangeIter *it, const kv_store *ops, void *txn,
                        Position after) noexcept nogil

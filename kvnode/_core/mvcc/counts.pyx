@@ -45,6 +45,7 @@ from kvnode._core.mvcc.key_index cimport (
 from kvnode._core.mvcc.records cimport (
     REC_CORRUPT, REC_NOMEM, REC_NONE, REC_OK, check_memory, exists, must, raise_for,
 )
+from kvnode._core.shared.work cimport count_work, work_done
 from kvnode._core.storage.store cimport (
     ST_KEY_MAX, TREE_BLOCKS, is_below, scan_close, scan_next, scan_open, scan_range,
 )
@@ -64,7 +65,7 @@ cdef enum:
     CHUNK_KEY_BYTES = 13
     CHUNK_BYTES = 7600        # with one more change, a chunk still fits into two pages
     CHUNK_COST = 8            # a reader's step to the next chunk takes as long as this many changes
-    CHANGES_PER_UNIT = 4      # of work
+    CHANGE_BYTES_PER_WORK = 128
     FOLD_BLOCKS = 4           # a fold is due when the changes cost this many times block_max
 
 cdef int64_t block_entries_max = BLOCK_ENTRIES_MAX
@@ -255,7 +256,7 @@ cdef void changes_open(ChangeIter *it, const kv_store *ops, void *txn,
     cdef uint8_t space[CHUNK_KEY_BYTES]
     it.scan = scan_open(ops, txn, TREE_BLOCKS, chunk_key(space, after))
     it.after = after
-    it.rest.n = it.cost = 0
+    it.rest.n = 0
 
 
 cdef int changes_next(ChangeIter *it) noexcept nogil:
@@ -265,14 +266,13 @@ cdef int changes_next(ChangeIter *it) noexcept nogil:
                 return it.scan.status
             if unseal(it.scan.key, it.scan.value, &it.rest) != REC_OK:
                 return REC_CORRUPT
-            it.cost += CHUNK_COST
+            count_work(it.rest.n // CHANGE_BYTES_PER_WORK)
         if it.rest.n < sizeof(Change):
             return REC_CORRUPT
         it.key = load_change(it.rest.p, &it.change)
         if it.key.n > min(it.rest.n - sizeof(Change), <size_t>SHORT_KEY_MAX):
             return REC_CORRUPT
         it.rest = kv_slice(it.key.p + it.key.n, it.rest.n - sizeof(Change) - it.key.n)
-        it.cost += 1
         if is_after(&it.change, it.after):
             return REC_OK
 
@@ -282,10 +282,10 @@ cdef void changes_close(ChangeIter *it) noexcept nogil:
 
 
 cdef int add_changes(const kv_store *ops, void *txn, Block *block, Position *at, Position upto,
-                     uint64_t work_max, uint64_t *work) noexcept nogil:
+                     uint64_t until) noexcept nogil:
     """Adds the block's changes in (*at, upto] to its tally, and advances *at.
 
-    Returns REC_NONE if it got to the end, and REC_OK if it stopped because *work reached work_max.
+    Returns REC_NONE if it got to the end, and REC_OK if it stopped at the work `until`.
     """
     cdef ChangeIter it
     changes_open(&it, ops, txn, at[0])
@@ -298,29 +298,27 @@ cdef int add_changes(const kv_store *ops, void *txn, Block *block, Position *at,
             add(&block.tally, it.change.live, it.change.entries)
         at[0] = Position(it.change.main, it.change.sub)
         # Stopping inside a chunk would make the next call read it again.
-        if work_max and it.rest.n == 0 and work[0] + it.cost // CHANGES_PER_UNIT >= work_max:
+        if it.rest.n == 0 and work_done() >= until:
             break
         rc = changes_next(&it)
     changes_close(&it)
-    work[0] += it.cost // CHANGES_PER_UNIT
     return rc
 
 
-cdef int add_unfolded(const kv_store *ops, void *txn, Block *block, uint64_t revision,
-                      uint64_t *work) noexcept nogil:
+cdef int add_unfolded(const kv_store *ops, void *txn, Block *block,
+                      uint64_t revision) noexcept nogil:
     """Brings a tally from the last fold up to `revision`."""
     cdef Head head
     cdef int rc = head_get(ops, txn, &head)
     cdef Position at = folded_of(&head)
-    rc = rc or add_changes(ops, txn, block, &at, Position(revision, UINT32_MAX), 0, work)
+    rc = rc or add_changes(ops, txn, block, &at, Position(revision, UINT32_MAX), UINT64_MAX)
     return REC_OK if rc == REC_NONE else rc
 
 
 cdef int block_recount(const kv_store *ops, void *txn, const Block *block, Tally *stored,
                        Tally *actual) noexcept nogil:
     cdef Block now = block[0]
-    cdef uint64_t work = 0
-    cdef int rc = add_unfolded(ops, txn, &now, UINT64_MAX, &work)
+    cdef int rc = add_unfolded(ops, txn, &now, UINT64_MAX)
     stored[0] = now.tally
     return rc or tally_index(ops, txn, block, actual)
 
@@ -583,7 +581,7 @@ cdef inline bint ends_by(const Block *block, kv_slice end) noexcept nogil:
 
 
 cdef int join_blocks(const kv_store *ops, void *txn, kv_slice key, kv_slice end, bint empty,
-                     Block *whole, uint64_t *work) noexcept nogil:
+                     Block *whole) noexcept nogil:
     """Joins the blocks that span_choose describes. whole.upper is empty if there are none."""
     cdef Block block
     cdef Scan scan
@@ -595,7 +593,6 @@ cdef int join_blocks(const kv_store *ops, void *txn, kv_slice key, kv_slice end,
         # The last empty block is left out, because a queue has its newest keys there.
         whole.upper = block.lower if empty else block.upper
         add(&whole.tally, block.tally.live, block.tally.entries)
-        work[0] += 1
         rc = blocks_next(&scan, &block)
     if rc == REC_OK and kv_slice_cmp(whole.lower, whole.upper) >= 0:
         whole.upper.n = 0
@@ -603,19 +600,19 @@ cdef int join_blocks(const kv_store *ops, void *txn, kv_slice key, kv_slice end,
 
 
 cdef int span_choose(Span *s, const kv_store *ops, void *txn, kv_slice key, kv_slice end,
-                     uint64_t revision, bint empty, uint64_t *work) noexcept nogil:
+                     uint64_t revision, bint empty) noexcept nogil:
     cdef Block whole
     cdef Head head
     if end.n == 1 and end.p[0] == 0:
         end.n = 0
     s.state = SPAN_NONE
-    cdef int rc = join_blocks(ops, txn, key, end, empty, &whole, work)
+    cdef int rc = join_blocks(ops, txn, key, end, empty, &whole)
     if rc != REC_OK or whole.upper.n == 0:
         return rc
     rc = head_get(ops, txn, &head)
     if rc == REC_OK and revision >= head.folded_main:
         # This can't wait for another slice, because freeing may drop these changes.
-        rc = add_unfolded(ops, txn, &whole, revision, work)
+        rc = add_unfolded(ops, txn, &whole, revision)
     kv_buf_clear(&s.low)
     kv_buf_clear(&s.high)
     kv_put_bytes(&s.low, whole.lower.p, whole.lower.n)
@@ -628,18 +625,17 @@ cdef int span_choose(Span *s, const kv_store *ops, void *txn, kv_slice key, kv_s
     return REC_NOMEM if s.low.err or s.high.err else rc
 
 
-cdef int span_rewind(Span *s, const kv_store *ops, void *txn, uint64_t work_max,
-                     uint64_t *work) noexcept nogil:
+cdef int span_rewind(Span *s, const kv_store *ops, void *txn, uint64_t until) noexcept nogil:
     cdef Block later = Block(kv_slice(s.low.p, s.low.n), kv_slice(s.high.p, s.high.n), Tally(0, 0))
-    cdef uint64_t before = work[0], stop = before + s.work_left
+    cdef uint64_t before = work_done(), stop = before + s.work_left
     cdef Head head
     cdef int rc = head_get(ops, txn, &head)
     if rc != REC_OK or s.at.main < head.since:
         s.state = SPAN_NONE
         return rc
-    rc = add_changes(ops, txn, &later, &s.at, s.folded, min(stop, work_max or stop), work)
+    rc = add_changes(ops, txn, &later, &s.at, s.folded, min(stop, until))
     s.live -= later.tally.live
-    s.work_left -= work[0] - before
+    s.work_left -= work_done() - before
     if rc == REC_NONE:
         s.state = SPAN_READY
         return REC_OK
@@ -656,7 +652,6 @@ cdef void span_free(Span *s) noexcept nogil:
 def total(ReadTxn txn not None):
     """Returns (live keys, index entries). It reads every block: about 0.1 ms per million keys."""
     cdef Block block, whole = Block(no_key(), no_key(), Tally(0, 0))
-    cdef uint64_t work = 0
     cdef Scan scan
     cdef int rc = blocks_open(&scan, txn.ops, txn.txn, no_key(), &block)
     while rc == REC_OK:
@@ -664,7 +659,7 @@ def total(ReadTxn txn not None):
         if block.upper.n == 0:
             break
         rc = blocks_next(&scan, &block)
-    must(scan_close(&scan) or rc or add_unfolded(txn.ops, txn.txn, &whole, UINT64_MAX, &work))
+    must(scan_close(&scan) or rc or add_unfolded(txn.ops, txn.txn, &whole, UINT64_MAX))
     return whole.tally.live, whole.tally.entries
 
 

@@ -1,7 +1,36 @@
 """Declarations of go_sort.pyx."""
 
+from libc.stdint cimport uint64_t
+
+from kvnode._core.bytes.buf cimport kv_buf
+
 # Both receive the caller's `ctx` and two positions in the array being sorted.
 ctypedef bint (*less_fn)(void *ctx, size_t i, size_t j) noexcept nogil
 ctypedef void (*swap_fn)(void *ctx, size_t i, size_t j) noexcept nogil
 
-cdef void go_sort(void *ctx, size_t n, less_fn less, swap_fn swap) noexcept nogil
+# The elements [a, b), which are still to be sorted.
+ctypedef struct SortSpan:
+    size_t a
+    size_t b
+    size_t bad_left           # unbalanced splits until heap sort takes over
+    bint balanced             # the last split was balanced
+    bint moved                # and it moved an element
+
+# A sort in progress. It starts as all zeros.
+ctypedef struct Sorter:
+    void *ctx
+    less_fn less
+    swap_fn swap
+    int phase
+    SortSpan span
+    kv_buf later              # a stack of SortSpans; the owner frees it and checks `err`
+    size_t i                  # each phase says what i and j are
+    size_t j
+    size_t pivot
+    int exchanges             # while choosing the pivot
+    int repairs
+    bint splits_equals
+
+# Sorts n elements until work_done() reaches `until`. Returns False if it must be called again.
+cdef bint go_sort(Sorter *s, void *ctx, size_t n, less_fn less, swap_fn swap,
+                  uint64_t until) noexcept nogil

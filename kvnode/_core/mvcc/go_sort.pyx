@@ -17,9 +17,14 @@ For a span of n elements, in this order:
   pairs, and stop if that sorted it.
 - If the pivot is not greater than the element left of the span, split off its equals.
 - Otherwise split, recurse into the smaller part, and continue with the larger.
+
+The sort is a state machine, so that it can pause. One comparison may read two values of a megabyte.
 """
 
-from libc.stdint cimport uint64_t
+from libc.string cimport memset
+
+from kvnode._core.bytes.buf cimport kv_buf_free, kv_put_bytes
+from kvnode._core.shared.work cimport WORK_STEP, count_work, work_done
 
 cdef enum:
     INSERTION_MAX = 12
@@ -27,13 +32,10 @@ cdef enum:
     REPAIR_MIN = 50
     REPAIRS_MAX = 5
     EXCHANGES_MAX = 12
+    COMPARISONS_PER_STEP = 8
 
-
-ctypedef struct Sorter:
-    void *ctx
-    less_fn less
-    swap_fn swap
-    int exchanges             # while choosing a pivot
+cdef enum:
+    NEW, CHOOSE, FIND_PAIR, SINK, RISE, SPLIT_LEFT, SPLIT_RIGHT, HEAP, DONE
 
 
 cdef inline bint lt(Sorter *s, size_t i, size_t j) noexcept nogil:
@@ -77,15 +79,6 @@ cdef void sift_down(Sorter *s, size_t base, size_t root, size_t n) noexcept nogi
         child = 2 * root + 1
 
 
-cdef void heap_sort(Sorter *s, size_t a, size_t b) noexcept nogil:
-    cdef size_t n = b - a, i
-    for i in reversed(range((n + 1) // 2)):
-        sift_down(s, a, i, n)
-    for i in reversed(range(n)):
-        swp(s, a, a + i)
-        sift_down(s, a, 0, i)
-
-
 cdef void scatter(Sorter *s, size_t a, size_t n) noexcept nogil:
     cdef uint64_t x = n
     cdef size_t mask = (<size_t>1 << bit_length(n)) - 1
@@ -124,103 +117,164 @@ cdef size_t choose_pivot(Sorter *s, size_t a, size_t n) noexcept nogil:
     return median(s, i, j, k)
 
 
-cdef bint repair(Sorter *s, size_t a, size_t b) noexcept nogil:
-    """Fixes up to REPAIRS_MAX adjacent pairs. Returns whether the span is then sorted."""
-    cdef size_t i = a + 1, j
+# --- the phases. Each call makes only a few comparisons, and returns the next phase. ------------
+
+cdef int next_span(Sorter *s) noexcept nogil:
+    if s.later.n == 0:
+        return DONE
+    s.later.n -= sizeof(SortSpan)
+    s.span = (<SortSpan *>(s.later.p + s.later.n))[0]
+    return CHOOSE
+
+
+cdef int choose(Sorter *s) noexcept nogil:
+    cdef size_t k, a = s.span.a, b = s.span.b, n = b - a
+    if n <= INSERTION_MAX:
+        insertion_sort(s, a, b)
+        return next_span(s)
+    if s.span.bad_left == 0:
+        s.i, s.j = (n + 1) // 2, n
+        return HEAP
+    if not s.span.balanced:
+        scatter(s, a, n)
+        s.span.bad_left -= 1
+    s.pivot = choose_pivot(s, a, n)
+    if s.exchanges == EXCHANGES_MAX:
+        for k in range(n // 2):
+            swp(s, a + k, b - 1 - k)
+        s.pivot = b - 1 - (s.pivot - a)
+    if s.span.balanced and not s.span.moved and s.exchanges in (0, EXCHANGES_MAX):
+        s.i, s.repairs = a + 1, 0
+        return FIND_PAIR
+    return start_split(s)
+
+
+cdef int heap(Sorter *s) noexcept nogil:
+    """The heap has j elements, of which the first i have not been sifted yet."""
+    if s.i:
+        s.i -= 1
+    else:
+        s.j -= 1
+        swp(s, s.span.a, s.span.a + s.j)
+    sift_down(s, s.span.a, s.i, s.j)
+    return HEAP if s.j else next_span(s)
+
+
+cdef int find_pair(Sorter *s) noexcept nogil:
+    """Looks for a pair to repair. The elements before i are in order."""
+    if s.i == s.span.b:
+        return next_span(s)
+    if not lt(s, s.i, s.i - 1):
+        s.i += 1
+        return FIND_PAIR
+    if s.span.b - s.span.a < REPAIR_MIN:
+        return start_split(s)
+    swp(s, s.i, s.i - 1)
+    s.j = s.i - 1
+    return SINK
+
+
+cdef int sink(Sorter *s) noexcept nogil:
+    """Moves the pair's smaller element, at j, left. Nothing left of the span is greater."""
+    if s.j > s.span.a and lt(s, s.j, s.j - 1):
+        swp(s, s.j, s.j - 1)
+        s.j -= 1
+        return SINK
+    s.j = s.i + 1
+    return RISE
+
+
+cdef int rise(Sorter *s) noexcept nogil:
+    """Moves the pair's greater element, at j - 1, right."""
+    if s.j < s.span.b and lt(s, s.j, s.j - 1):
+        swp(s, s.j, s.j - 1)
+        s.j += 1
+        return RISE
+    s.repairs += 1
+    return FIND_PAIR if s.repairs < REPAIRS_MAX else start_split(s)
+
+
+cdef int start_split(Sorter *s) noexcept nogil:
+    """Moves the pivot to the front. During the split, [i, j) is undecided."""
+    s.splits_equals = s.span.a > 0 and not lt(s, s.span.a - 1, s.pivot)
+    swp(s, s.span.a, s.pivot)
+    s.i, s.j = s.span.a + 1, s.span.b
+    if not s.splits_equals:
+        s.span.moved = False
+    return SPLIT_LEFT
+
+
+cdef inline bint belongs_left(Sorter *s, size_t k) noexcept nogil:
+    return not lt(s, s.span.a, k) if s.splits_equals else lt(s, k, s.span.a)
+
+
+cdef int split_left(Sorter *s) noexcept nogil:
+    if s.i < s.j and belongs_left(s, s.i):
+        s.i += 1
+        return SPLIT_LEFT
+    return SPLIT_RIGHT
+
+
+cdef int split_right(Sorter *s) noexcept nogil:
+    if s.i >= s.j:
+        return end_split(s)
+    s.j -= 1
+    if not belongs_left(s, s.j):
+        return SPLIT_RIGHT
+    swp(s, s.i, s.j)
+    s.i += 1
+    s.span.moved |= not s.splits_equals
+    return SPLIT_LEFT
+
+
+cdef int end_split(Sorter *s) noexcept nogil:
+    cdef SortSpan larger = s.span
+    cdef size_t a = s.span.a, b = s.span.b, middle = s.j - 1
+    if s.splits_equals:
+        s.span.a = s.i
+        return CHOOSE
+    swp(s, middle, a)
+    larger.balanced = min(middle - a, b - middle) >= (b - a) // 8
+    if middle - a < b - middle:
+        s.span.b, larger.a = middle, middle + 1
+    else:
+        larger.b, s.span.a = middle, middle + 1
+    s.span.balanced, s.span.moved = True, False
+    kv_put_bytes(&s.later, &larger, sizeof(SortSpan))
+    return CHOOSE
+
+
+cdef inline int advance(Sorter *s) noexcept nogil:
+    if s.phase == SPLIT_LEFT:
+        return split_left(s)
+    if s.phase == SPLIT_RIGHT:
+        return split_right(s)
+    if s.phase == FIND_PAIR:
+        return find_pair(s)
+    if s.phase == SINK:
+        return sink(s)
+    if s.phase == RISE:
+        return rise(s)
+    if s.phase == CHOOSE:
+        return choose(s)
+    return heap(s) if s.phase == HEAP else DONE
+
+
+cdef bint go_sort(Sorter *s, void *ctx, size_t n, less_fn less, swap_fn swap,
+                  uint64_t until) noexcept nogil:
     cdef int _
-    for _ in range(REPAIRS_MAX):
-        while i < b and not lt(s, i, i - 1):
-            i += 1
-        if i == b:
-            return True
-        if b - a < REPAIR_MIN:
-            return False
-        swp(s, i, i - 1)
-        # Nothing left of the span is greater than anything in it, so stopping at `a` is safe.
-        sink_left(s, a, i - 1)
-        j = i + 1
-        while j < b and lt(s, j, j - 1):
-            swp(s, j, j - 1)
-            j += 1
-    return False
-
-
-cdef size_t split_equal(Sorter *s, size_t a, size_t b, size_t pivot) noexcept nogil:
-    """Moves the pivot's equals to the front. Returns where the greater elements start."""
-    cdef size_t i = a + 1, j = b        # [i, j) is undecided
-    swp(s, a, pivot)
+    s.ctx, s.less, s.swap = ctx, less, swap
+    if s.phase == NEW:
+        s.span = SortSpan(0, n, bit_length(n), True, False)
+        s.phase = CHOOSE
     while True:
-        while i < j and not lt(s, a, i):
-            i += 1
-        while i < j and lt(s, a, j - 1):
-            j -= 1
-        if i >= j:
-            return i
-        swp(s, i, j - 1)
-        i += 1
-        j -= 1
-
-
-cdef size_t split(Sorter *s, size_t a, size_t b, size_t pivot, bint *moved) noexcept nogil:
-    """Moves smaller elements before the pivot. Returns the pivot's new position."""
-    cdef size_t i = a + 1, j = b
-    swp(s, a, pivot)
-    moved[0] = False
-    while True:
-        while i < j and lt(s, i, a):
-            i += 1
-        while i < j and not lt(s, j - 1, a):
-            j -= 1
-        if i >= j:
-            break
-        moved[0] = True
-        swp(s, i, j - 1)
-        i += 1
-        j -= 1
-    swp(s, j - 1, a)
-    return j - 1
-
-
-cdef void sort_span(Sorter *s, size_t a, size_t b, size_t bad_left) noexcept nogil:
-    cdef bint balanced = True, moved = False, ascending
-    cdef size_t n, pivot, middle
-    while True:
-        n = b - a
-        if n <= INSERTION_MAX:
-            insertion_sort(s, a, b)
-            return
-        if bad_left == 0:
-            heap_sort(s, a, b)
-            return
-        if not balanced:
-            scatter(s, a, n)
-            bad_left -= 1
-        pivot = choose_pivot(s, a, n)
-        ascending = s.exchanges == 0
-        if s.exchanges == EXCHANGES_MAX:
-            for middle in range(n // 2):
-                swp(s, a + middle, b - 1 - middle)
-            pivot = b - 1 - (pivot - a)
-            ascending = True
-        if balanced and not moved and ascending and repair(s, a, b):
-            return
-        if a > 0 and not lt(s, a - 1, pivot):
-            a = split_equal(s, a, b, pivot)
-            continue
-        middle = split(s, a, b, pivot, &moved)
-        if middle - a < b - middle:
-            balanced = middle - a >= n // 8
-            sort_span(s, a, middle, bad_left)
-            a = middle + 1
-        else:
-            balanced = b - middle >= n // 8
-            sort_span(s, middle + 1, b, bad_left)
-            b = middle
-
-
-cdef void go_sort(void *ctx, size_t n, less_fn less, swap_fn swap) noexcept nogil:
-    cdef Sorter s = Sorter(ctx, less, swap, 0)
-    sort_span(&s, 0, n, bit_length(n))
+        for _ in range(COMPARISONS_PER_STEP):
+            s.phase = advance(s)
+            if s.phase == CHOOSE or s.phase == HEAP:      # these make dozens
+                break
+        count_work(WORK_STEP)
+        if s.phase == DONE or work_done() >= until:
+            return s.phase == DONE
 
 
 # --- for the tests ------------------------------------------------------------------------------
@@ -237,5 +291,9 @@ cdef void pair_swap(void *ctx, size_t i, size_t j) noexcept with gil:
 def order(list values not None, bint descending=False):
     """Returns the positions of `values` in the order that sort.Sort would leave them in."""
     pairs = [(-value if descending else value, i) for i, value in enumerate(values)]
-    go_sort(<void *>pairs, len(pairs), pair_less, pair_swap)
+    cdef Sorter s
+    memset(&s, 0, sizeof(Sorter))
+    while not go_sort(&s, <void *>pairs, len(pairs), pair_less, pair_swap, 0):
+        pass
+    kv_buf_free(&s.later)
     return [i for _, i in pairs]

@@ -7,6 +7,7 @@ from libc.stdint cimport uint8_t, uint16_t, uint32_t, uint64_t
 
 from kvnode._core.bytes.buf cimport kv_buf, kv_slice
 from kvnode._core.codec.kv_messages cimport KeyValue
+from kvnode._core.mvcc.gaps cimport Gaps
 from kvnode._core.mvcc.records cimport Record, Stamp
 from kvnode._core.storage.store cimport ST_KEY_MAX, kv_store
 
@@ -82,9 +83,14 @@ ctypedef struct IndexIter:
     void *tails               # a cursor in TREE_TAILS
     kv_buf path               # the links that lead to the current node
     uint8_t node_end[ST_KEY_MAX + 1]
+    Gaps *gaps                # with gaps, `end` is where the next one starts
+    kv_slice range_end        # and this is the end of the whole range
 
 cdef void iter_init(IndexIter *it, const kv_store *ops, void *txn, kv_slice start,
                     kv_slice end) noexcept nogil
+# Makes a new iterator leave out the compacted tombstones of a range, unless `gaps` is NULL. It
+# jumps over known gaps, and adds those that it finds. Only one such iterator may be open.
+cdef void iter_use_gaps(IndexIter *it, Gaps *gaps) noexcept nogil
 # Returns REC_NONE at the end. Call it again only after REC_OK.
 cdef int iter_next(IndexIter *it) noexcept nogil
 cdef void iter_close(IndexIter *it) noexcept nogil

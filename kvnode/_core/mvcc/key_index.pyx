@@ -48,11 +48,13 @@ from kvnode._core.bytes.buf cimport (
 from kvnode._core.bytes.crc cimport kv_crc32c, kv_crc_init
 from kvnode._core.bytes.slices cimport bytes_of, slice_of
 from kvnode._core.codec.kv_messages cimport kv_size
+from kvnode._core.mvcc.gaps cimport gap_work_min, gaps_add, gaps_make_room, gaps_skip
 from kvnode._core.mvcc.records cimport (
     REC_CORRUPT, REC_KEY_BYTES, REC_NOMEM, REC_NONE, REC_OK, REC_TOMBSTONE, append_record, exists,
     key_of_kv, must, raise_for, read_head, read_record, record_chunks, record_key, required,
 )
 from kvnode._core.mvcc.stamps cimport release_message
+from kvnode._core.shared.work cimport BYTES_PER_WORK, work_done
 from kvnode._core.storage.store cimport (
     TREE_HIST, TREE_KEYS, TREE_REVS, TREE_TAILS, Scan, is_below, scan_close, scan_next, scan_range,
 )
@@ -77,7 +79,8 @@ cdef enum:
 
     ITER_DONE = 0
     ITER_SINGLE = 1
-    ITER_RANGE = 2
+    ITER_SEEK = 2         # the next key is the first from `start` on
+    ITER_RANGE = 3
 
 # TREE_KEYS is the node at level 0.
 ctypedef struct Node:
@@ -490,6 +493,7 @@ cdef void iter_init(IndexIter *it, const kv_store *ops, void *txn, kv_slice star
     it.ops = ops
     it.txn = txn
     it.cursor = it.tails = NULL
+    it.gaps = NULL
     it.key = it.start = start
     it.end = end
     kv_buf_init(&it.path)
@@ -498,7 +502,7 @@ cdef void iter_init(IndexIter *it, const kv_store *ops, void *txn, kv_slice star
     if end.n == 0:
         it.mode = ITER_SINGLE
     else:
-        it.mode = ITER_RANGE if is_below(start, it.end) else ITER_DONE
+        it.mode = ITER_SEEK if is_below(start, it.end) else ITER_DONE
 
 
 cdef void iter_close(IndexIter *it) noexcept nogil:
@@ -523,8 +527,10 @@ cdef int first_name(IndexIter *it, kv_slice *value) noexcept nogil:
     cdef Place first
     root.level = 0
     locate(&first, &root, it.start)
-    return (it.ops.cursor_open(it.txn, TREE_KEYS, &it.cursor)
-            or it.ops.cursor_seek(it.cursor, first.name, it.end, &it.key, value))
+    it.mode = ITER_RANGE
+    it.path.n = 0
+    cdef int rc = REC_OK if it.cursor else it.ops.cursor_open(it.txn, TREE_KEYS, &it.cursor)
+    return rc or it.ops.cursor_seek(it.cursor, first.name, it.end, &it.key, value)
 
 
 cdef int seek_in_node(IndexIter *it, kv_slice name, kv_slice *value) noexcept nogil:
@@ -567,14 +573,14 @@ cdef int leave_node(IndexIter *it, kv_slice *value) noexcept nogil:
     return rc or next_name(it, value)
 
 
-cdef int iter_next(IndexIter *it) noexcept nogil:
+cdef int next_entry(IndexIter *it) noexcept nogil:
     cdef kv_slice value
     if it.mode == ITER_SINGLE:
         it.mode = ITER_DONE
         return index_get(it.ops, it.txn, it.start, &it.meta)
     if it.mode == ITER_DONE:
         return REC_NONE
-    cdef int rc = next_name(it, &value) if it.cursor else first_name(it, &value)
+    cdef int rc = next_name(it, &value) if it.mode == ITER_RANGE else first_name(it, &value)
     while rc == REC_OK or (rc == REC_NONE and it.path.n):
         if rc == REC_NONE:
             rc = leave_node(it, &value)
@@ -592,6 +598,47 @@ cdef int iter_next(IndexIter *it) noexcept nogil:
             rc = rc or next_name(it, &value)
     it.start.n = 0          # all later keys are above it, and the caller may reuse its bytes
     return rc
+
+
+cdef void jump_to(IndexIter *it, kv_slice start) noexcept nogil:
+    """Continues at `start` or after its gap, and up to the next gap."""
+    cdef kv_slice stop
+    cdef bint goes_on = gaps_skip(it.gaps, &start, &stop) and is_below(start, it.range_end)
+    it.mode = ITER_SEEK if goes_on else ITER_DONE
+    it.start = start
+    it.end = stop if stop.n and is_below(stop, it.range_end) else it.range_end
+
+
+cdef void iter_use_gaps(IndexIter *it, Gaps *gaps) noexcept nogil:
+    if gaps != NULL and it.mode == ITER_SEEK:
+        gaps_make_room(gaps)
+        it.gaps = gaps
+        it.range_end = it.end
+        jump_to(it, it.start)
+
+
+cdef int next_outside_gaps(IndexIter *it) noexcept nogil:
+    cdef kv_slice previous = it.key
+    cdef bint has_previous = it.mode == ITER_RANGE      # otherwise it is the range's start
+    cdef uint64_t before = work_done()
+    cdef int rc
+    while True:
+        rc = next_entry(it)
+        if rc == REC_NONE and it.mode != ITER_DONE and kv_slice_cmp(it.end, it.range_end) != 0:
+            jump_to(it, it.end)
+        elif rc != REC_OK or meta_live(&it.meta) or <int64_t>it.meta.mod_main > it.gaps.compacted:
+            break
+    cdef kv_slice reached = it.key if rc == REC_OK else it.range_end
+    # Long keys take work even if nothing lies between them.
+    cdef uint64_t work_min = gap_work_min(it.gaps) * (
+        1 + (previous.n + reached.n) // BYTES_PER_WORK)
+    if rc in (REC_OK, REC_NONE) and work_done() - before >= work_min:
+        gaps_add(it.gaps, previous, has_previous, reached)
+    return rc
+
+
+cdef int iter_next(IndexIter *it) noexcept nogil:
+    return next_entry(it) if it.gaps == NULL else next_outside_gaps(it)
 
 
 # --- for tests and benchmarks -------------------------------------------------------------------

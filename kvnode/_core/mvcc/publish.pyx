@@ -23,11 +23,11 @@ from kvnode._core.mvcc.budget cimport (
     COST_LOOKUP, admit_put, charge_fully, charge_space, charge_work, work_limit, write_cost,
 )
 from kvnode._core.mvcc.key_index cimport (
-    IndexIter, Meta, index_get, iter_close, iter_init, iter_next, meta_live,
+    IndexIter, Meta, index_get, iter_close, iter_next, meta_live,
 )
 from kvnode._core.mvcc.records cimport exists, must
 from kvnode._core.mvcc.stamps cimport hold_message
-from kvnode._core.mvcc.writer cimport read_value, write_delete, write_put
+from kvnode._core.mvcc.writer cimport read_value, write_delete, write_put, writer_scan
 from kvnode._core.shared.codes cimport (
     CODE_CONFLICT, CODE_FUTURE_REV, CODE_OK, CODE_REQUEST_TOO_LARGE, CODE_TOO_MUCH_WORK,
 )
@@ -105,7 +105,7 @@ cdef int check_guard(Writer *w, const Publication *p, const Guard *guard,
     cdef int64_t count = 0
     cdef int code = CODE_OK
     cdef IndexIter it
-    iter_init(&it, w.ops, w.txn, guard.key, guard.range_end)
+    writer_scan(w, &it, guard.key, guard.range_end)
     while code == CODE_OK and exists(iter_next(&it)):
         if meta_live(&it.meta) and covers(p, guard, &it, ticks_left):
             count += 1

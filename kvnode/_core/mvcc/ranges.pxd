@@ -8,6 +8,8 @@ from libc.stdint cimport int64_t, uint8_t, uint32_t, uint64_t
 from kvnode._core.bytes.buf cimport kv_buf
 from kvnode._core.codec.kv_messages cimport RangeReq, RespHeader
 from kvnode._core.mvcc.counts cimport Span
+from kvnode._core.mvcc.gaps cimport Gaps
+from kvnode._core.mvcc.go_sort cimport Sorter
 from kvnode._core.storage.store cimport Store, kv_store
 
 cdef enum:
@@ -50,7 +52,8 @@ ctypedef struct RangeState:
     int64_t stop_at           # pause and set `stopped` after this many keys; 0: never
     bint stop_hard            # pause even if there is no further key to emit
     bint stopped
-    uint64_t work             # spent so far, in the units of range_step
+    Sorter sorter
+    Gaps *gaps                # NULL in a gateway
 
 # A saved position in a Range, so that the same part can first be measured and then emitted.
 ctypedef struct RangePosition:
@@ -69,7 +72,7 @@ cdef inline bint has_filters(const RangeReq *r) noexcept nogil:
 cdef int range_init(RangeState *st, const RangeReq *req, int64_t current, int64_t compacted,
                     const RespHeader *h, kv_buf *out) noexcept nogil
 
-# Appends to `out` until about work_max units (100 ns each) or bytes_max are spent; 0 = unbounded.
+# Appends to `out` until about work_max units (shared/work) or bytes_max are spent; 0 = unbounded.
 # Returns REC_OK when the response is complete, or RANGE_MORE; the next call may use a newer
 # snapshot. `floor` is the freed revision of this snapshot. If it is above the Range's revision, the
 # result is REC_NONE, and the caller responds with CODE_COMPACTED.
@@ -80,15 +83,13 @@ cdef void range_free(RangeState *st) noexcept nogil
 # before the sort leads to the first item.
 cdef int range_save(const RangeState *st, RangePosition *saved) noexcept nogil
 cdef int range_back(RangeState *st, const RangePosition *saved) noexcept nogil
-# Returns whether the slice ended while counting, collecting or sorting, before any key was emitted.
-cdef bint range_counts(const RangeState *st) noexcept nogil
 
 # Executes a whole Range and appends the RangeResponse to `out`. *code is as for range_init; a
 # refused request appends nothing. After a failure the caller truncates `out`. In a Txn that has
 # written, `current` is the revision of those writes. `buf` is scratch space for chunked values.
 cdef int range_execute(const kv_store *ops, void *txn, const RangeReq *req, int64_t current,
-                       int64_t compacted, int64_t floor, const RespHeader *h, kv_buf *buf,
-                       kv_buf *out, int *code) noexcept nogil
+                       int64_t compacted, int64_t floor, const RespHeader *h, Gaps *gaps,
+                       kv_buf *buf, kv_buf *out, int *code) noexcept nogil
 
 cdef enum:
     AT_LIMIT_BIT = 63        # of the cursor's sub in "compact"

@@ -22,11 +22,11 @@ Invariants:
 4. Once a Range has its keys, it visits only two more blocks of the index. It takes the count of
    those between them from counts.pyx, unless visiting is cheaper. It skips deleted keys likewise.
 
-Callers handle permissions and read indexes, and turn a request's time into its revision. Budgets
-count work, so no clock is needed.
+Callers handle permissions and read indexes, and turn a request's time into its revision. The store
+counts the work (shared/work), so no clock is needed.
 """
 
-from libc.stdint cimport INT64_MAX
+from libc.stdint cimport INT64_MAX, UINT64_MAX
 from libc.stdlib cimport realloc, free as c_free
 from libc.string cimport memcmp, memcpy, memmove, memset, strlen
 
@@ -43,10 +43,10 @@ from kvnode._core.codec.kv_messages cimport (
 from kvnode._core.mvcc.counts cimport (
     SPAN_NONE, SPAN_READY, SPAN_REWINDING, span_choose, span_free, span_rewind,
 )
-from kvnode._core.mvcc.go_sort cimport go_sort
+from kvnode._core.mvcc.go_sort cimport go_sort, less_fn
 from kvnode._core.mvcc.key_index cimport (
     META_TOMBSTONE, IndexIter, Meta, index_at, index_get, iter_close, iter_init, iter_next,
-    meta_kv_bytes,
+    iter_use_gaps, meta_kv_bytes,
 )
 from kvnode._core.mvcc.records cimport (
     REC_CORRUPT, REC_FAILED, REC_NOMEM, REC_NONE, REC_OK, SCRATCH_KEEP, Record, exists, key_of_kv,
@@ -57,6 +57,7 @@ from kvnode._core.shared.codes cimport (
     CODE_COMPACTED, CODE_CORRUPT, CODE_FUTURE_REV, CODE_OK, CODE_UNAVAILABLE, CODE_UNKNOWN_KIND,
     KIND_RANGE,
 )
+from kvnode._core.shared.work cimport WORK_STEP, count_work, work_done
 from kvnode._core.storage.store cimport ST_OK, TREE_META
 from kvnode._core.storage.store_txn cimport ReadTxn
 
@@ -71,10 +72,9 @@ cdef enum:
     PHASE_STREAM = 1      # emits keys in key order while scanning
     PHASE_COUNT = 2
     PHASE_COLLECT = 3     # collects items to sort
-    PHASE_EMIT = 4        # emits the sorted items
+    PHASE_SORT = 4
+    PHASE_EMIT = 5        # emits the sorted items
 
-    WORK_RECORD = 4       # a record's read, in budget units
-    WORK_BYTES = 512      # bytes copied in one unit
     LEAD_BYTES = 16
     UNSEEN_MIN = 16       # this many deleted keys make a scan look for empty blocks
 
@@ -268,6 +268,7 @@ cdef int range_init(RangeState *st, const RangeReq *req, int64_t current, int64_
 
 cdef void range_free(RangeState *st) noexcept nogil:
     span_free(&st.span)
+    kv_buf_free(&st.sorter.later)
     kv_buf_free(&st.at)
     kv_buf_free(&st.scratch)
     kv_buf_free(&st.scratch2)
@@ -341,7 +342,7 @@ cdef inline bint only_counts(const RangeState *st) noexcept nogil:
     return st.phase == PHASE_COUNT or st.more or (st.take != 0 and <int64_t>st.items_n >= st.take)
 
 
-cdef int choose_span(RangeState *st, const IndexIter *it, uint64_t *work) noexcept nogil:
+cdef int choose_span(RangeState *st, const IndexIter *it) noexcept nogil:
     """Looks for blocks to skip after the current key, if that is promising."""
     if only_counts(st):
         if st.span_sought:
@@ -352,18 +353,17 @@ cdef int choose_span(RangeState *st, const IndexIter *it, uint64_t *work) noexce
     else:
         st.unseen += 1
     return span_choose(&st.span, it.ops, it.txn, it.key, st.req.range_end, st.revision,
-                       not st.span_sought, work)
+                       not st.span_sought)
 
 
-cdef int skip_blocks(RangeState *st, IndexIter *it, uint64_t work_max,
-                     uint64_t *work) noexcept nogil:
+cdef int skip_blocks(RangeState *st, IndexIter *it, uint64_t until) noexcept nogil:
     """Prepares st.span, and moves `it` past the span once it gets there.
 
     Returns REC_NONE if that ends the range, and RANGE_MORE if the span needs another slice.
     """
-    cdef int rc = choose_span(st, it, work) if st.span.state == SPAN_NONE else REC_OK
+    cdef int rc = choose_span(st, it) if st.span.state == SPAN_NONE else REC_OK
     if rc == REC_OK and st.span.state == SPAN_REWINDING:
-        rc = span_rewind(&st.span, it.ops, it.txn, work_max, work)
+        rc = span_rewind(&st.span, it.ops, it.txn, until)
         if rc == REC_OK and st.span.state == SPAN_REWINDING:
             return RANGE_MORE
     if (rc != REC_OK or st.span.state != SPAN_READY
@@ -376,39 +376,40 @@ cdef int skip_blocks(RangeState *st, IndexIter *it, uint64_t work_max,
     st.unseen = 0
     iter_close(it)
     iter_init(it, it.ops, it.txn, kv_slice(st.span.high.p, st.span.high.n), st.req.range_end)
+    iter_use_gaps(it, st.gaps)
     return iter_next(it)
 
 
-cdef int scan(RangeState *st, const kv_store *ops, void *txn, uint64_t floor, uint64_t work_max,
+cdef int scan(RangeState *st, const kv_store *ops, void *txn, uint64_t floor, uint64_t until,
               size_t bytes_max, kv_buf *out) noexcept nogil:
     """Scans the index to the end of the range (REC_OK) or of the budget (RANGE_MORE)."""
     cdef const RangeReq *req = st.req
     cdef IndexIter it
     cdef Seen seen
-    cdef size_t base = out.n, before
-    cdef uint64_t work = 0
-    cdef uint32_t steps
+    cdef size_t base = out.n
+    cdef bint advanced = False            # even if finding the first key takes the whole slice
+    cdef uint32_t steps = 0
     cdef bint filters = has_filters(req) and st.phase != PHASE_COUNT
     cdef bint fields = (filters or st.keys_mode == KEYS_BARE
                         or (st.phase == PHASE_COLLECT and req.sort_target != SORT_BY_VALUE))
     cdef int rc = REC_OK
     cdef kv_slice resume = kv_slice(st.at.p, st.at.n)
     iter_init(&it, ops, txn, resume if resume.n else req.key, req.range_end)
+    iter_use_gaps(&it, st.gaps)
     while rc == REC_OK:
         rc = iter_next(&it)
         if rc != REC_OK:
             break
         st.stopped = st.stop_hard and st.emitted >= st.stop_at
-        if (st.stopped or (work_max and work >= work_max)
+        if (st.stopped or (advanced and work_done() >= until)
                 or (bytes_max and out.n - base >= bytes_max)):
             rc = RANGE_MORE
             break
-        rc = skip_blocks(st, &it, work_max, &work)
+        rc = skip_blocks(st, &it, until)
         if rc != REC_OK:
             break
-        steps = 0
+        advanced = True
         rc = see(ops, txn, it.key, &it.meta, <uint64_t>st.revision, floor, fields, &seen, &steps)
-        work += 1 + WORK_RECORD * steps
         if rc == REC_NONE:
             st.unseen += 1
             rc = REC_OK
@@ -421,7 +422,6 @@ cdef int scan(RangeState *st, const kv_store *ops, void *txn, uint64_t floor, ui
         if st.phase == PHASE_COLLECT:
             if not st.take or <int64_t>st.items_n < st.take:
                 rc = collect(st, ops, txn, &seen)
-                work += WORK_RECORD + st.scratch.n // WORK_BYTES
         elif st.limit and st.emitted >= st.limit:
             st.more = True
         elif st.stop_at and st.emitted >= st.stop_at:
@@ -429,10 +429,7 @@ cdef int scan(RangeState *st, const kv_store *ops, void *txn, uint64_t floor, ui
             st.count -= 1
             rc = RANGE_MORE
         else:
-            before = out.n
             rc = emit_or_measure(st, ops, txn, it.key, &seen, out)
-            work += WORK_RECORD + (out.n - before) // WORK_BYTES
-    st.work += work
     if rc == RANGE_MORE:
         # The current entry was not processed, so the next slice starts with it.
         kv_buf_clear(&st.at)
@@ -491,25 +488,27 @@ cdef bint value_greater(void *ctx, size_t i, size_t j) noexcept nogil:
     return value_less(ctx, j, i)
 
 
-cdef int sort_items(RangeState *st, const kv_store *ops, void *txn) noexcept nogil:
+cdef int sort_items(RangeState *st, const kv_store *ops, void *txn, uint64_t until) noexcept nogil:
     cdef SortCtx c = SortCtx(st, ops, txn, REC_OK)
     cdef bint down = st.req.sort_order == SORT_DESCEND
+    cdef less_fn less = number_greater if down else number_less
     cdef size_t i
     if st.req.sort_target == SORT_BY_KEY:
         # The items are distinct and in key order, so reversing them is enough.
         for i in range(st.items_n // 2):
             swap_items(&c, i, st.items_n - 1 - i)
-    elif st.req.sort_target == SORT_BY_VALUE:
-        go_sort(&c, st.items_n, value_greater if down else value_less, swap_items)
-    else:
-        go_sort(&c, st.items_n, number_greater if down else number_less, swap_items)
-    return c.rc
+        return REC_OK
+    if st.req.sort_target == SORT_BY_VALUE:
+        less = value_greater if down else value_less
+    cdef bint done = go_sort(&st.sorter, &c, st.items_n, less, swap_items, until)
+    if st.sorter.later.err:
+        return REC_NOMEM
+    return c.rc or (REC_OK if done else RANGE_MORE)
 
 
-cdef int emit_items(RangeState *st, const kv_store *ops, void *txn, uint64_t work_max,
+cdef int emit_items(RangeState *st, const kv_store *ops, void *txn, uint64_t until,
                     size_t bytes_max, kv_buf *out) noexcept nogil:
-    cdef size_t base = out.n, before
-    cdef uint64_t work_before = st.work
+    cdef size_t base = out.n
     cdef Seen seen
     cdef int rc
     while True:
@@ -519,45 +518,43 @@ cdef int emit_items(RangeState *st, const kv_store *ops, void *txn, uint64_t wor
         if st.items_at >= st.items_n or (st.limit and st.emitted >= st.limit):
             break
         st.stopped = st.stop_at and st.emitted >= st.stop_at
-        if (st.stopped or (work_max and st.work - work_before >= work_max)
-                or (bytes_max and out.n - base >= bytes_max)):
+        if st.stopped or work_done() >= until or (bytes_max and out.n - base >= bytes_max):
             return RANGE_MORE
         seen.main = st.items[st.items_at].main
         seen.sub = st.items[st.items_at].sub
         seen.kv_bytes = 0
         if st.req.sort_target != SORT_BY_VALUE:
             seen.kv_bytes = <size_t>st.items[st.items_at].lead[0]
-        before = out.n
         rc = emit_or_measure(st, ops, txn, kv_slice(NULL, 0), &seen, out)
         if rc != REC_OK:
             return rc
         st.items_at += 1
-        st.work += WORK_RECORD + (out.n - before) // WORK_BYTES
+        count_work(WORK_STEP)
     st.more = st.items_at < st.items_n
     return REC_OK
 
 
 cdef int range_step(RangeState *st, const kv_store *ops, void *txn, int64_t floor,
                     uint64_t work_max, size_t bytes_max, kv_buf *out) noexcept nogil:
+    cdef uint64_t until = work_done() + work_max if work_max else UINT64_MAX
     cdef int rc
     if st.phase == PHASE_DONE:
         return REC_OK
     if floor > st.revision:
         return REC_NONE
-    if st.phase != PHASE_EMIT:
-        rc = scan(st, ops, txn, <uint64_t>floor, work_max, bytes_max, out)
+    if st.phase < PHASE_SORT:
+        rc = scan(st, ops, txn, <uint64_t>floor, until, bytes_max, out)
         if rc != REC_OK:
             return rc
         if st.phase == PHASE_COLLECT:
-            rc = sort_items(st, ops, txn)
-            if rc != REC_OK:
-                return rc
-            st.phase = PHASE_EMIT
-            st.work += st.items_n
-            if work_max:
-                return RANGE_MORE         # sorting uses up the slice
+            st.phase = PHASE_SORT
+    if st.phase == PHASE_SORT:
+        rc = sort_items(st, ops, txn, until)
+        if rc != REC_OK:
+            return rc
+        st.phase = PHASE_EMIT
     if st.phase == PHASE_EMIT:
-        rc = emit_items(st, ops, txn, work_max, bytes_max, out)
+        rc = emit_items(st, ops, txn, until, bytes_max, out)
         if rc != REC_OK:
             return rc
     st.phase = PHASE_DONE
@@ -594,11 +591,6 @@ cdef int range_back(RangeState *st, const RangePosition *saved) noexcept nogil:
     return REC_NOMEM if st.at.err else REC_OK
 
 
-cdef bint range_counts(const RangeState *st) noexcept nogil:
-    return st.emitted == 0 and (st.phase == PHASE_COUNT or st.phase == PHASE_COLLECT
-                                or (st.phase == PHASE_EMIT and st.items_at == 0))
-
-
 # --- whole --------------------------------------------------------------------------------------
 
 cdef int range_one(const kv_store *ops, void *txn, const RangeReq *req, int64_t at, int64_t floor,
@@ -618,8 +610,8 @@ cdef int range_one(const kv_store *ops, void *txn, const RangeReq *req, int64_t 
 
 
 cdef int range_execute(const kv_store *ops, void *txn, const RangeReq *req, int64_t current,
-                       int64_t compacted, int64_t floor, const RespHeader *h, kv_buf *buf,
-                       kv_buf *out, int *code) noexcept nogil:
+                       int64_t compacted, int64_t floor, const RespHeader *h, Gaps *gaps,
+                       kv_buf *buf, kv_buf *out, int *code) noexcept nogil:
     cdef RangeState st
     cdef int64_t at
     cdef int rc
@@ -632,6 +624,7 @@ cdef int range_execute(const kv_store *ops, void *txn, const RangeReq *req, int6
     if code[0] != CODE_OK:
         return REC_OK
     st.scratch = buf[0]
+    st.gaps = gaps
     rc = range_step(&st, ops, txn, floor, 0, 0, out)
     buf[0] = st.scratch
     kv_buf_init(&st.scratch)
@@ -682,7 +675,7 @@ cdef int reader_serve(RangeReader reader, int kind, const uint8_t *body, size_t 
         return code
     h.revision = <int64_t>reader.heads.revision
     rc = range_execute(&reader.store.ops, reader.txn, &req, <int64_t>reader.heads.revision,
-                       <int64_t>reader.heads.compacted, <int64_t>reader.heads.freed, h,
+                       <int64_t>reader.heads.compacted, <int64_t>reader.heads.freed, h, NULL,
                        &reader.scratch, out, &code)
     if rc != REC_OK:
         out.n = base
@@ -798,10 +791,6 @@ cdef class LongRange:
     def revision(self):
         return self.st.revision
 
-    @property
-    def work(self):
-        return self.st.work
-
     def step(self, unsigned long long work_max, size_t bytes_max):
         """Runs one slice. Returns True when the response is complete or `code` is set.
 
@@ -838,7 +827,7 @@ def execute(ReadTxn txn not None, bytes body not None, long long current, long l
     kv_buf_init(&scratch)
     kv_buf_init(&out)
     try:
-        must(range_execute(txn.ops, txn.txn, &req, current, compacted, floor, NULL, &scratch,
+        must(range_execute(txn.ops, txn.txn, &req, current, compacted, floor, NULL, NULL, &scratch,
                            &out, &code))
         return code, out.p[:out.n]
     finally:

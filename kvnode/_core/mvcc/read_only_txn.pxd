@@ -34,7 +34,6 @@ ctypedef struct ReadOnlyTxn:
     bint in_range             # `range` belongs to the current part
     bint measured             # the first pass is over, so whole.size is known
     size_t sort_bytes_max     # for a sorted Range; set it before each slice
-    uint64_t work             # of the last slice
     int code                  # the CODE_* that refuses the Txn
 
 # Starts a valid Txn without writes at the reader's revision. `body` must outlive it. Returns REC_*.

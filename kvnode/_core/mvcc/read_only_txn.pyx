@@ -19,10 +19,10 @@ from kvnode._core.bytes.protobuf_fields cimport int_field_size
 from kvnode._core.codec.kv_messages cimport (
     OP_RANGE, OP_TXN, decode_txn, header_size, put_header, range_finish, txn_begin,
 )
-from kvnode._core.mvcc.budget cimport COST_LOOKUP
 from kvnode._core.mvcc.compares cimport CompareView, check_range_op, compare_step
 from kvnode._core.mvcc.ranges cimport RANGE_MORE, range_free, range_init, range_step, read_numbers
 from kvnode._core.mvcc.records cimport REC_NOMEM, REC_NONE, REC_OK
+from kvnode._core.shared.work cimport WORK_REQUEST, count_work, work_done
 
 cdef extern from *:
     """
@@ -92,11 +92,9 @@ cdef int step_range(ReadOnlyTxn *t, RangeReader reader, uint64_t work_max, size_
         t.range.sizing = not t.measured
         t.range.stop_hard = t.measured
         t.range.stop_at = t.part.keys
-        t.range.items_bytes_max = t.sort_bytes_max
-    t.range.work = 0
+    t.range.items_bytes_max = t.sort_bytes_max
     cdef int rc = range_step(&t.range, &reader.store.ops, reader.txn, reader.heads.freed, work_max,
                              bytes_max, out)
-    t.work += t.range.work
     if rc == RANGE_MORE and t.range.stopped:
         range_finish(out, t.part.op.body.range_req, t.part.more, t.part.count)
         rc = REC_OK
@@ -142,13 +140,12 @@ cdef int decide(ReadOnlyTxn *t, RangeReader reader, uint64_t work_max) noexcept 
     """Works on the next compare, and chooses a branch once the result is known."""
     cdef const TxnReq *r = t.part.op.body.txn_req
     cdef CompareView view = CompareView(&reader.store.ops, reader.txn, t.head.revision,
-                                        reader.heads.freed, 0, &reader.scratch)
+                                        reader.heads.freed, 0, &reader.scratch, NULL)
     if t.compares_done == r.compare_n:
         return choose_branch(t, True)
     if view.floor > view.revision:
         return REC_NONE
     cdef int rc = compare_step(&t.compare, &view, &r.compare[t.compares_done], work_max)
-    t.work += t.compare.work
     if rc != REC_OK:
         return rc
     t.compares_done += 1
@@ -200,17 +197,17 @@ cdef int read_txn_step(ReadOnlyTxn *t, RangeReader reader, uint64_t work_max, si
                        kv_buf *out) noexcept nogil:
     cdef size_t out_max = out.n + bytes_max
     cdef int rc
-    t.work = 0
+    cdef uint64_t until = work_done() + work_max
     while t.part != NULL and not t.code:
-        if t.work >= work_max or out.n >= out_max:
+        if work_done() >= until or out.n >= out_max:
             return RANGE_MORE
         if t.measured:
-            rc = emit(t, reader, work_max - t.work, out_max - out.n, out)
+            rc = emit(t, reader, until - work_done(), out_max - out.n, out)
         elif t.part.op.kind == OP_TXN:
-            rc = decide(t, reader, work_max - t.work)
+            rc = decide(t, reader, until - work_done())
         else:
-            rc = measure(t, reader, work_max - t.work, out)
-        t.work += COST_LOOKUP
+            rc = measure(t, reader, until - work_done(), out)
+        count_work(WORK_REQUEST)
         if out.err:
             return REC_NOMEM
         if rc == REC_OK:

@@ -20,7 +20,7 @@ from libc.stdint cimport int64_t
 from libc.string cimport memset
 
 from kvnode._core.bytes.buf cimport (
-    kv_buf_clear, kv_put_bytes, kv_put_u8, kv_put_varint, kv_slice, kv_slice_cmp,
+    kv_buf_clear, kv_buf_free, kv_put_bytes, kv_put_u8, kv_put_varint, kv_slice, kv_slice_cmp,
 )
 from kvnode._core.codec.kv_messages cimport (
     OP_DELETE_RANGE, OP_PUT, OP_RANGE, OP_TXN, SORT_BY_VALUE, DeleteReq, Op, PutReq, RangeReq,
@@ -28,11 +28,12 @@ from kvnode._core.codec.kv_messages cimport (
 )
 from kvnode._core.mvcc.budget cimport (
     COST_LOOKUP, PutCost, charge_fully, charge_space, charge_work, delete_cost, measure_put,
-    range_cost, read_cost, start_cost,
+    range_cost, read_cost, scan_limit, start_cost,
 )
 from kvnode._core.mvcc.compares cimport CompareRun, CompareView, check_range_op, compare_step
+from kvnode._core.mvcc.ranges cimport RANGE_MORE
 from kvnode._core.mvcc.records cimport check_memory, must
-from kvnode._core.mvcc.writer cimport put_prepare, read_range, write_delete, write_put
+from kvnode._core.mvcc.writer cimport put_prepare, read_range, write_delete, write_put, writer_gaps
 from kvnode._core.shared.codes cimport (
     CODE_KEY_NOT_FOUND, CODE_OK, KIND_DELETE_RANGE, KIND_PUT, KIND_RANGE, KIND_TXN,
 )
@@ -105,14 +106,15 @@ cdef int prepare_range(TxnRun *t, const RangeReq *r) except -1 nogil:
     if code != CODE_OK:
         return code
     if r.sort_target == SORT_BY_VALUE or 0 < r.revision < t.w.revision:
-        charge_fully(t.budget, range_cost(t.w, r, t.budget.work_max) + unwritten)
+        charge_fully(t.budget,
+                     range_cost(t.w, r, scan_limit(t.budget) or t.budget.work_max) + unwritten)
         return charge(t, 0)
     # A batch can't defer, because its next item would measure the Range after this one's writes.
     if r.range_end.n and (r.count_only or r.limit > 0) and not (t.deferred or t.budget.shared):
         t.deferred = r
         t.deferred_work = unwritten
         return charge(t, 0)
-    return charge(t, range_cost(t.w, r, 0) + unwritten)
+    return charge(t, range_cost(t.w, r, scan_limit(t.budget)) + unwritten)
 
 
 cdef int prepare_delete(TxnRun *t, const DeleteReq *r) except -1 nogil:
@@ -123,14 +125,19 @@ cdef int prepare_delete(TxnRun *t, const DeleteReq *r) except -1 nogil:
 cdef int decide(TxnRun *t, const TxnReq *r, bint *taken) except -1 nogil:
     """Sets *taken to whether all compares hold. Returns CODE_*."""
     cdef Writer *w = t.w
-    cdef CompareView view = CompareView(w.ops, w.txn, w.revision, 0, w.compacted, &w.value)
+    cdef CompareView view = CompareView(w.ops, w.txn, w.revision, 0, w.compacted, &w.value,
+                                        writer_gaps(w))
     cdef CompareRun run
     cdef size_t i = 0
-    cdef int code = charge(t, COST_LOOKUP)
+    cdef int rc, code = charge(t, COST_LOOKUP)
     memset(&run, 0, sizeof(CompareRun))
     taken[0] = True
     while code == CODE_OK and taken[0] and i < r.compare_n:
-        must(compare_step(&run, &view, &r.compare[i], 0))
+        rc = compare_step(&run, &view, &r.compare[i], scan_limit(t.budget))
+        if rc == RANGE_MORE:      # the charge refuses it
+            kv_buf_free(&run.at)
+        else:
+            must(rc)
         code = charge(t, start_cost(r.compare[i].range_end) + run.work)
         taken[0] = run.holds
         i += 1

@@ -6,7 +6,8 @@ from kvnode._core.bytes.buf cimport kv_buf, kv_load_u32, kv_put_bytes, kv_put_u3
 from kvnode._core.codec.kv_messages cimport DeleteReq, PutReq, RangeReq, RespHeader
 from kvnode._core.mvcc.counts cimport Counter
 from kvnode._core.mvcc.eras cimport EraTable
-from kvnode._core.mvcc.key_index cimport Meta
+from kvnode._core.mvcc.gaps cimport Gaps
+from kvnode._core.mvcc.key_index cimport IndexIter, Meta
 from kvnode._core.mvcc.records cimport Stamp
 from kvnode._core.mvcc.stamps cimport Authors
 from kvnode._core.storage.store cimport kv_store
@@ -50,12 +51,20 @@ ctypedef struct Writer:
     Authors authors
     EraTable eras             # store it before each commit
     Counter counter           # flush it before each commit
+    Gaps gaps                 # use it through writer_gaps
     kv_buf keys               # scratch: keys to delete
     kv_buf value              # scratch: the value kept by ignore_value, chunked records
     kv_buf prevs              # scratch: the prev_kv fields of a delete
 
 cdef void writer_init(Writer *w, const kv_store *ops) noexcept nogil
 cdef void writer_free(Writer *w) noexcept nogil
+
+cdef inline Gaps *writer_gaps(Writer *w) noexcept nogil:
+    w.gaps.compacted = w.compacted
+    return &w.gaps
+
+# Starts to iterate over the keys of a range that the budget counts.
+cdef void writer_scan(Writer *w, IndexIter *it, kv_slice start, kv_slice end) noexcept nogil
 
 # Returns the revision that the current request reads at and reports.
 cdef inline int64_t writer_seen(const Writer *w) noexcept nogil:

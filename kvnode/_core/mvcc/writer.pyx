@@ -34,12 +34,13 @@ from kvnode._core.codec.kv_messages cimport (
     KeyValue, add_prev_kv, decode_kv, put_delete_response, put_put_response,
 )
 from kvnode._core.mvcc.eras cimport eras_add, eras_next
+from kvnode._core.mvcc.gaps cimport gaps_clear, gaps_remove
 from kvnode._core.mvcc.lease_keys cimport lease_attach, lease_detach
 from kvnode._core.mvcc.counts cimport (
     Position, Tally, counter_add, counter_flush, counter_free, counter_init,
 )
 from kvnode._core.mvcc.key_index cimport (
-    IndexIter, index_get, iter_close, iter_init, iter_next, meta_live, write_version,
+    IndexIter, index_get, iter_close, iter_init, iter_next, iter_use_gaps, meta_live, write_version,
 )
 from kvnode._core.mvcc.ranges cimport range_execute
 from kvnode._core.mvcc.records cimport (
@@ -63,6 +64,7 @@ cdef void writer_init(Writer *w, const kv_store *ops) noexcept nogil:
 
 cdef void writer_free(Writer *w) noexcept nogil:
     counter_free(&w.counter)
+    gaps_clear(&w.gaps)
     kv_buf_free(&w.keys)
     kv_buf_free(&w.value)
     kv_buf_free(&w.prevs)
@@ -102,6 +104,11 @@ cdef inline void fold_record(Writer *w, const KeyValue *kv, bint tombstone) noex
 
 # --- reading --------------------------------------------------------------------------------------
 
+cdef void writer_scan(Writer *w, IndexIter *it, kv_slice start, kv_slice end) noexcept nogil:
+    iter_init(it, w.ops, w.txn, start, end)
+    iter_use_gaps(it, writer_gaps(w))
+
+
 cdef int read_entry(Writer *w, const Meta *meta, kv_slice *message) except -1 nogil:
     """Reads the KeyValue message of a live key. It points into the store, or w.value if chunked."""
     cdef Record rec
@@ -127,7 +134,7 @@ cdef int read_range(Writer *w, const RangeReq *r, RespHeader *h, kv_buf *out) ex
             counter_flush(&w.counter, w.txn)
         h.revision = writer_seen(w)
         must(range_execute(w.ops, w.txn, r, h.revision, w.compacted, max(w.compacted, 0), h,
-                           &w.value, out, &code))
+                           writer_gaps(w), &w.value, out, &code))
         if code != CODE_OK:
             raise_for(REC_CORRUPT)          # the caller has checked the revision
 
@@ -165,6 +172,8 @@ cdef bint write_key(Writer *w, KeyValue *kv, bint tombstone, Meta *old) except -
         stamp_revision(w)
     if not write_version(w.ops, w.txn, kv, w.sub, tombstone, &w.stamp, old, &crc):
         return False
+    if not meta_live(old):
+        gaps_remove(&w.gaps, kv.key)
     if tombstone or not meta_live(old):
         counter_add(&w.counter, w.txn, kv.key, Position(kv.mod_revision, w.sub),
                     Tally(-1 if tombstone else 1, old.mod_main == 0))
@@ -259,7 +268,7 @@ cdef int64_t write_delete(Writer *w, const DeleteReq *r, RespHeader *h,
             add_prev(w, &old)
     else:
         kv_buf_clear(&w.keys)
-        iter_init(&it, w.ops, w.txn, r.key, r.range_end)
+        writer_scan(w, &it, r.key, r.range_end)
         while exists(iter_next(&it)):
             if meta_live(&it.meta):
                 push_key(&w.keys, it.key)

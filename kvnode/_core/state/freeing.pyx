@@ -32,6 +32,7 @@ from libcpp.algorithm cimport pop_heap, push_heap
 
 from kvnode._core.bytes.buf cimport kv_buf_clear, kv_buf_trim, kv_put_bytes, kv_slice
 from kvnode._core.mvcc.counts cimport counter_remove, counter_trim
+from kvnode._core.mvcc.gaps cimport gaps_clear
 from kvnode._core.mvcc.key_index cimport free_version
 from kvnode._core.mvcc.records cimport (
     REC_KEY_BYTES, REC_TOMBSTONE, Record, check_memory, decode_record, decode_record_key, exists,
@@ -171,4 +172,6 @@ cdef int64_t free_slice(Exec *x, Window *window, uint64_t limit, uint64_t budget
                                <size_t>WINDOW_BYTES_MAX)
         kv_buf_trim(&window.due, WINDOW_BYTES_MIN)
     counter_trim(&x.w.counter, x.w.txn, x.freed)
+    if not freeing_pending(x, window, limit):
+        gaps_clear(&x.w.gaps)
     return deleted

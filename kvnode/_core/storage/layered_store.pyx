@@ -31,6 +31,7 @@ from libc.stdlib cimport calloc, free
 from libc.string cimport memcmp, memcpy
 
 from kvnode._core.bytes.buf cimport kv_slice, kv_slice_cmp
+from kvnode._core.shared.work cimport BYTES_PER_WORK, WORK_LOOKUP, WORK_STEP, count_work
 from kvnode._core.storage.memtable cimport (
     Commit, Memtable, Node, Ref, Table, Version, commit_at, key_of, kv_acquire, table_abort,
     table_commit, table_find, table_next, table_seek, table_sort, table_write, value_of, visible,
@@ -268,6 +269,7 @@ cdef int look_up(Txn *t, int tree, kv_slice key, kv_slice *value) noexcept nogil
         if layer.snapshot:
             version = visible(layer.table, table_find(layer.table, tree, key), layer.snapshot)
             if version != NULL:
+                count_work(WORK_LOOKUP + max(version.size, 0) // BYTES_PER_WORK)
                 if version.size < 0:
                     return ST_NOTFOUND
                 value[0] = value_of(version)
@@ -443,6 +445,7 @@ cdef int settle(Cursor *c, kv_slice *key, kv_slice *value) noexcept nogil:
         if version == NULL and c.current & (1 << LAYERS_MAX):
             value[0] = c.base_value
             return ST_OK
+        count_work(WORK_STEP + (max(version.size, 0) // BYTES_PER_WORK if version != NULL else 0))
         if version != NULL and version.size >= 0:
             value[0] = value_of(version)
             return ST_OK

@@ -36,6 +36,7 @@ from posix.unistd cimport fdatasync
 from kvnode._core.bytes.buf cimport kv_load_u32, kv_slice, kv_store_u32
 from kvnode._core.bytes.crc cimport kv_crc32c, kv_crc_init
 from kvnode._core.shared.meters cimport Histogram, meter_now_ns
+from kvnode._core.shared.work cimport BYTES_PER_WORK, WORK_LOOKUP, WORK_STEP, count_work
 from kvnode._core.storage.store cimport (
     ST_FAILED, ST_KEY_MAX, ST_NOTFOUND, ST_OK, TREE_AUTH, TREE_META, TREE_SESSIONS, is_below,
     kv_store,
@@ -363,6 +364,7 @@ cdef int lm_get(void *txn, int tree, kv_slice key, kv_slice *val) noexcept nogil
     if key.n == 0 or key.n > ST_KEY_MAX or tree >= t.trees:
         return ST_NOTFOUND
     rc = mdb_get(t.txn, t.env.dbi[tree], &k, &v)
+    count_work(WORK_LOOKUP + (0 if rc else v.mv_size // BYTES_PER_WORK))
     if rc == MDB_NOTFOUND:
         return confirm_missing(t, tree, k) if has_checksums(tree) else ST_NOTFOUND
     if rc:
@@ -469,6 +471,8 @@ cdef void lm_cursor_close(void *cur) noexcept nogil:
 cdef int step(lm_cur *c, MDB_val key, MDB_cursor_op op, kv_slice *k, kv_slice *v) noexcept nogil:
     cdef MDB_val val
     cdef int rc = mdb_cursor_get(c.cursor, &key, &val, op) if c.cursor != NULL else MDB_NOTFOUND
+    count_work((WORK_STEP if op == MDB_NEXT else WORK_LOOKUP)
+               + (0 if rc else val.mv_size // BYTES_PER_WORK))
     if rc == 0 and has_checksums(c.tree) and strip_checksum(c.txn, c.tree, key, &val) != ST_OK:
         return ST_FAILED
     c.ended = rc == MDB_NOTFOUND or (rc == 0 and not is_below(to_slice(key), c.end))

@@ -51,6 +51,7 @@ from kvnode._core.mvcc.records cimport (
     REC_CORRUPT, REC_FAILED, REC_KEY_BYTES, REC_NOMEM, REC_OK, Record, decode_record,
     decode_record_key, key_of_kv, record_key,
 )
+from kvnode._core.shared.work cimport work_done
 from kvnode._core.storage.store cimport ST_NOTFOUND, ST_OK, TREE_REVS, kv_store
 from kvnode._core.watch.watch_group cimport (
     AT_HEAD, AT_LAG, DEAD, IN_GROUP, IN_NODE, NODE_FROM, NODE_KEY, NODE_RANGE, PARKED, W_FRAGMENT,
@@ -66,7 +67,7 @@ cdef enum:
     SEND = 2
 
     SCAN_MORE = 64           # distinct from all REC_*: reading paused inside a main revision
-    WORK_RECORD = 3          # in units of 100 ns, as in ranges.pyx
+    WORK_RECORD = 2          # besides what the store counts (shared/work)
     WORK_SEND = 3
     WATCHER_BYTES = 136      # a Watcher and its entry in Stream.watchers
 
@@ -375,7 +376,7 @@ cdef class WatchHub:
         cdef const kv_store *ops = &self.reader.store.ops
         cdef uint8_t seek[REC_KEY_BYTES]
         cdef kv_slice key, val
-        cdef uint64_t main
+        cdef uint64_t main, counted = work_done()
         cdef uint32_t sub, chunk
         cdef void *cur
         cdef bint full
@@ -405,7 +406,8 @@ cdef class WatchHub:
                 rc = self.add_record(val, reading, sub, spent)
                 if rc != REC_OK:
                     break
-            spent[0] += WORK_RECORD
+            spent[0] += WORK_RECORD + work_done() - counted
+            counted = work_done()
             st = ops.cursor_next(cur, &key, &val)
         ops.cursor_close(cur)
         self.slice_spent += spent[0]

@@ -190,6 +190,8 @@ cdef class Slice:
             if not flags & (W_NODELETE if e.deleted else W_NOPUT):
                 self.selected.push_back(e.encoded[flags & W_STAMPS != 0][flags & W_PREV != 0])
                 total += self.selected.back().n
+            else:
+                spent[0] += 1
             hit = self.hits[hit].next
         r.events = self.selected.size()
         cdef bint split = flags & W_FRAGMENT and head_n + total >= self.fragment_bytes

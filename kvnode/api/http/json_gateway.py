@@ -19,7 +19,8 @@ Invariants:
   3. A Range over many keys runs as a RangeStream, so its response is never in memory as a whole.
   4. Responses are encoded in chunks, streams are parsed in slices, and large bodies are parsed in a
      thread, so none of them blocks the loop.
-  5. A stream, a Lock and a Campaign are cancelled when their client disconnects.
+  5. A call is cancelled when its connection is lost. For a stream, a Lock and a Campaign, a
+     half-close is enough.
   6. Bodies and responses are charged to the client. A large body waits while memory is short.
 """
 
@@ -31,6 +32,7 @@ import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, contextmanager, suppress
+from typing import Any
 
 from google.protobuf.message import Message
 
@@ -47,7 +49,11 @@ from kvnode.base.config import Config
 from kvnode.proto import rpc_pb2 as rpcpb
 
 THREAD_BYTES = 64 * limits.KIB
-"""Larger bodies are parsed in a thread."""
+THREAD_VALUES = 500
+"""A body with more bytes or more values is parsed in a thread."""
+
+SHORT_BYTES = 16 * limits.KIB
+"""A longer response waits for its turn to be encoded."""
 
 SLICE_SECONDS = 0.001
 """A stream is parsed for this long before other clients are served."""
@@ -149,14 +155,17 @@ def metadata_of(scope: Scope) -> tuple[dict[str, str], float | None]:
 async def parse(kind: type[Message], body: bytes | bytearray, holder: Holder) -> bytes:
     """Convert a JSON body to an encoded message. Raises Refused or DisconnectedError."""
 
+    def count_values() -> int:
+        return sum(map(body.count, b",[{"))
+
     def convert() -> bytes:
         if len(body) > THREAD_BYTES and holder.evict is None:
             raise DisconnectedError     # the body has waited, and nobody is charged for it any more
-        if sum(map(body.count, b",[{")) > limits.HTTP_VALUES_MAX:
+        if count_values() > limits.HTTP_VALUES_MAX:
             raise Refused(Grpc.RESOURCE_EXHAUSTED, "the body has too many values")
         return json_mapping.decode(kind, bytes(body)).SerializeToString()
 
-    if len(body) <= THREAD_BYTES:
+    if len(body) <= THREAD_BYTES and count_values() <= THREAD_VALUES:
         return convert()
     return await asyncio.get_running_loop().run_in_executor(_PARSER, convert)
 
@@ -226,6 +235,7 @@ class JsonGateway:
     def __init__(self, site: Site) -> None:
         self.site = site
         self.bytes_max = body_bytes_max(site.config)
+        self.encoding = asyncio.Lock()
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
         rpc = RPCS.get(PATHS.get(scope["path"], ""))
@@ -234,7 +244,7 @@ class JsonGateway:
                 raise Refused(Grpc.NOT_FOUND, "Not Found")
             if scope["type"] == "http" and scope["method"] != "POST":
                 raise Refused(Grpc.UNIMPLEMENTED, "Method Not Allowed")
-            call = JsonCall(self.site, rpc, scope, receive, send)
+            call = JsonCall(self.site, rpc, scope, receive, send, self.encoding)
             if scope["type"] == "websocket":
                 await call.serve_websocket()
             elif rpc.server_streams:
@@ -280,7 +290,11 @@ class JsonGateway:
 class JsonCall:
     """One HTTP request or WebSocket. Its methods raise Refused only before a response starts."""
 
-    def __init__(self, site: Site, rpc: Rpc, scope: Scope, receive: Receive, send: Send) -> None:
+    def __init__(
+        self, site: Site, rpc: Rpc, scope: Scope, receive: Receive, send: Send,
+        encoding: asyncio.Lock,
+    ) -> None:
+        self.encoding = encoding
         self.site = site
         self.rpc = rpc
         self.scope = scope
@@ -300,12 +314,27 @@ class JsonCall:
         await self.start(200, _HEADERS)
         await self.send({"type": "http.response.body", "body": text.encode(), "more_body": more})
 
+    def is_gone(self) -> bool:
+        return self.holder.evict is None
+
+    async def wait_turn(self) -> None:
+        """Let other clients be served. Of all long responses, one is encoded in each turn."""
+        async with self.encoding:
+            await asyncio.sleep(0)
+        if self.is_gone():
+            raise DisconnectedError
+
+    async def decode(self, raw: bytes) -> Any:
+        if len(raw) > SHORT_BYTES:
+            await self.wait_turn()
+        return self.rpc.response.FromString(raw)
+
     async def write_all_but_last(self, chunks: Iterator[str], prefix: str = "") -> str:
         """Write `prefix` and the chunks, and return the last chunk for the caller to finish."""
         text = prefix + next(chunks)
         for chunk in chunks:
             await self.write(text)
-            await asyncio.sleep(0)      # a client that reads quickly must not starve the others
+            await self.wait_turn()
             text = chunk
         return text
 
@@ -321,7 +350,8 @@ class JsonCall:
         """Return the response of a unary call. Raises Refused or DisconnectedError."""
         if self.rpc.name not in WAITING:
             return await invoke(self.site, self.rpc.path, request, self.metadata, self.timeout,
-                                peer=self.scope["client"], author=self.holder.author)
+                                peer=self.scope["client"], author=self.holder.author,
+                                is_gone=self.is_gone)
         responses: asyncio.Queue[bytes] = asyncio.Queue()
         await self.relay(only(request), responses.put)
         if responses.empty():
@@ -334,14 +364,14 @@ class JsonCall:
             return
         raw = await self.invoke(request)
         with holding(self.holder, 2 * len(raw)):
-            await self.respond(self.rpc.response.FromString(raw))
+            await self.respond(await self.decode(raw))
 
     async def serve_large_range(self, request: bytes) -> None:
         """Merge the messages of a RangeStream into one RangeResponse. Only the last message has a
         header and the other fields, and only the last may have no keys."""
 
         async def on_response(raw: bytes) -> None:
-            part = rpcpb.RangeStreamResponse.FromString(raw).range_response
+            part = (await self.decode(raw)).range_response
             last = part.HasField("header")
             if last and not self.started:
                 await self.respond(part)
@@ -349,7 +379,7 @@ class JsonCall:
                 return
             for chunk in json_mapping.encode_items(part.kvs):
                 await self.write(("," if self.started else '{"kvs":[') + chunk)
-                await asyncio.sleep(0)
+                await self.wait_turn()
             if last:
                 del part.kvs[:]
                 await self.write("]," + json_mapping.encode(part)[1:], more=False)
@@ -367,7 +397,7 @@ class JsonCall:
         """Send one line per response. As in etcd, the headers are sent with the first line."""
 
         async def on_response(raw: bytes) -> None:
-            chunks = json_mapping.encode_chunks(self.rpc.response.FromString(raw))
+            chunks = json_mapping.encode_chunks(await self.decode(raw))
             await self.write(await self.write_all_but_last(chunks, '{"result":') + "}\n")
 
         try:
@@ -387,7 +417,12 @@ class JsonCall:
             await self.send({"type": "websocket.send", "text": wrapped})
 
         async def on_response(raw: bytes) -> None:
-            await emit("result", json_mapping.encode(rpc.response.FromString(raw)))
+            chunks: list[str] = []
+            for chunk in json_mapping.encode_chunks(await self.decode(raw)):
+                if chunks:
+                    await self.wait_turn()
+                chunks.append(chunk)
+            await emit("result", "".join(chunks))
 
         bytes_max = (limits.HTTP_STREAM_BYTES_MAX if rpc.server_streams
                      else body_bytes_max(self.site.config))

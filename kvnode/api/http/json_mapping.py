@@ -94,21 +94,41 @@ def encode(message: Message) -> str:
 
 def encode_chunks(message: Message) -> Iterator[str]:
     """Yield the text of `encode` in chunks of about CHUNK_CHARS."""
+    text = ""
+    for piece in _pieces(message):
+        if len(text) > CHUNK_CHARS:
+            yield text
+            text = ""
+        text += piece
+    yield text
+
+
+@cache
+def _may_be_long(kind: Descriptor | None) -> bool:
+    """Return whether this is a type of message that has a list, at any depth."""
+    return kind is not None and any(
+        field.is_repeated or _may_be_long(field.message_type) for field in kind.fields)
+
+
+def _pieces(message: Message) -> Iterator[str]:
     table = _writers(message.DESCRIPTOR)
-    text = "{"
+    yield "{"
     for index, (field, value) in enumerate(message.ListFields()):
         name, repeated, write = table[field.number]
-        text += "," + name if index else name
-        if not repeated:
-            text += write(value)
-            continue
-        chunks = encode_items(value, write)
-        text += "[" + next(chunks)
-        for chunk in chunks:
-            yield text
-            text = "," + chunk
-        text += "]"
-    yield text + "}"
+        yield ("," if index else "") + name + ("[" if repeated else "")
+        items = value if repeated else [value]
+        if _may_be_long(field.message_type):
+            for at, item in enumerate(items):
+                yield "," if at else ""
+                yield from _pieces(item)
+        elif repeated:
+            for at, run in enumerate(encode_items(items, write)):
+                yield "," + run if at else run
+        else:
+            yield write(value)
+        if repeated:
+            yield "]"
+    yield "}"
 
 
 def encode_items(items: Iterable[Any], write: Writer = encode) -> Iterator[str]:

@@ -22,6 +22,7 @@ from kvnode.base.config import Config
 from kvnode.base.sources import Peer
 
 DEADLINE = "context deadline exceeded"
+CHECK_SECONDS = 0.1
 TIMEOUT_SECONDS_MIN = 1e-6      # a shorter timeout expires immediately, as it does over gRPC
 
 
@@ -132,17 +133,32 @@ class AsyncCall:
 async def invoke(
     caller: Caller, path: str, request: bytes, metadata: dict[str, str] | None = None,
     timeout: float | None = None, user: int = 0, peer: Peer = None, author: bytes = b"",
+    is_gone: Callable[[], bool] = lambda: False,
 ) -> bytes:
-    """Call a unary RPC and return its response. Raises Refused, also after `timeout` seconds."""
+    """Call a unary RPC and return its response. Raises Refused, also after `timeout` seconds.
+
+    The call is given up soon after `is_gone()` returns True, because a read can take minutes.
+    """
+
+    def check_client() -> None:
+        nonlocal timer
+        if is_gone():
+            call.interrupt()
+        timer = loop.call_later(CHECK_SECONDS, check_client)
+
+    loop = asyncio.get_running_loop()
     if timeout is not None and timeout < TIMEOUT_SECONDS_MIN:
         raise Refused(Grpc.DEADLINE_EXCEEDED, DEADLINE)
     with closing(AsyncCall(caller, path, metadata, user, peer=peer, author=author)) as call:
         call.send(request)
         call.half_close()
+        timer = loop.call_later(CHECK_SECONDS, check_client)
         try:
             response = await asyncio.wait_for(call.receive(), timeout)
         except TimeoutError:
             raise Refused(Grpc.DEADLINE_EXCEEDED, DEADLINE) from None
+        finally:
+            timer.cancel()
         await call.receive()    # the status, which follows the response immediately
     if response is None:
         raise Refused(Grpc.INTERNAL, "the call ended without a response")

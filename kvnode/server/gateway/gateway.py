@@ -348,7 +348,7 @@ class Gateway:
         """Fail all requests that need the database, including those served in part."""
         self.compactions.refuse_all(Code.UNAVAILABLE)
         self.hashes.refuse_all(Code.QUARANTINED)
-        self.keep_alives.refuse_all(Code.QUARANTINED)
+        self.keep_alives.calls.refuse_all(Code.QUARANTINED)
         self.reading.refuse_all(Code.QUARANTINED)
 
     # --- consensus ------------------------------------------------------------------------------

@@ -69,10 +69,6 @@ class KeepAlives:
         for kind, payload in self.calls.requests_to_resend():
             self.consensus.send(FRAME_OF[Kind(kind)], payload)
 
-    def refuse_all(self, code: Code) -> None:
-        self.calls.take_requests(None, 0)     # this assigns tokens to the queued requests
-        self.calls.give_up(self.calls.next_token, code)
-
     def tick(self) -> None:
         """Fail the requests that are older than etcd's request timeout. Called once a second."""
         if not self.cluster.several:

@@ -21,6 +21,7 @@ from kvnode._core.gateway.lease_calls import LeaseCalls
 from kvnode._core.gateway.native_connections import NativeConnections
 from kvnode._core.shared.connection_errors import guarded
 from kvnode._core.shared.counters import QUARANTINE
+from kvnode._core.shared.work import QUEUE_SHARE, count_python_call, work_done
 from kvnode.api.routes import NATIVE_HANDLERS, serve_native
 from kvnode.base.clock import random_u64
 from kvnode.base.codes import NEEDS, REQUESTS, USER_INVALID, USER_NOBODY, USER_OLD, Code, Kind, Need
@@ -201,14 +202,19 @@ class NativeAdmin:
                 self.waiting.setdefault((conn, generation), deque()).append(arguments)
 
     def turn(self) -> bool:
-        """Start a few requests of each connection. Return whether more are waiting."""
-        for client, requests in list(self.waiting.items()):
+        """Start a few requests of each connection in turn. Return whether more are waiting."""
+        until = work_done() + QUEUE_SHARE
+        for client in list(self.waiting):
+            if work_done() >= until:
+                break
+            requests = self.waiting.pop(client)
             on_request = _guarded(self.conns, *client, self.on_request)
             for _ in range(min(len(requests), TURN_REQUESTS)):
-                on_request(*client, *requests.popleft())
-                self.accounts.check()
-            if not requests or not self.conns.is_open(*client):
-                del self.waiting[client]
+                if work_done() < until:
+                    on_request(*client, *requests.popleft())
+                    self.accounts.check()
+            if requests and self.conns.is_open(*client):
+                self.waiting[client] = requests
         return bool(self.waiting)
 
     def on_request(
@@ -216,6 +222,7 @@ class NativeAdmin:
         client: Client, arrived_us: int,
     ) -> None:
         """Execute a request other than a key-value request, if its user is allowed to."""
+        count_python_call(len(body))
         user, author, _ = client
         known = REQUESTS.get(kind)
         need = NEEDS[known.rpc] if known is not None and known.rpc else Need.NOTHING
@@ -230,7 +237,8 @@ class NativeAdmin:
             elif self.member.availability.closed and kind != Kind.STATUS:
                 respond(Code.QUARANTINED, b"")
             elif kind in FRAME_OF:
-                self.leases.submit(kind, body, respond, user)
+                self.leases.submit(kind, body, respond, user,
+                                   partial(self.conns.is_open, conn, generation))
             elif kind in NATIVE_HANDLERS:
                 serve_native(self.member, kind, body, respond, user,
                              partial(_peer_of, self.conns, conn, generation), author)

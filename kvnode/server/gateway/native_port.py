@@ -23,6 +23,7 @@ from kvnode._core.gateway.native_streams import NativeStreams
 from kvnode._core.gateway.proposer import Proposer
 from kvnode._core.gateway.responses import ResponseWriters
 from kvnode._core.http2.connection import Http2
+from kvnode._core.shared.work import QUEUE_SHARE, work_done
 from kvnode.base.clock import monotonic_us
 from kvnode.base.failpoint import armed, hit
 from kvnode.base.limits import ENTRY_BYTES_MAX, PROPOSAL_BYTES_SOFT
@@ -118,6 +119,7 @@ class NativePort:
             return
         proposer = self.proposer
         self.emptied = -1
+        until = work_done() + QUEUE_SHARE
         for _ in range(DRAINS_MAX):
             if self.overloaded:
                 self.pump()
@@ -138,6 +140,8 @@ class NativePort:
                 if proposer.queued_bytes > PROPOSAL_BYTES_SOFT:
                     self.pump()
             self.accounts.check()
+            if work_done() >= until:
+                break
         self.turns.soon()       # a flood must not keep the loop from its other work
 
     def sweep(self) -> None:

@@ -14,6 +14,7 @@ index and the applied index while requests are open. That is exact to about a te
 Invariants:
   1. A line never has a value. Keys and names are escaped and cut.
   2. At most LINES_MAX lines a second are written. The rest are counted.
+  3. A request is not decoded again, because that can take 20 times its size.
 """
 
 from __future__ import annotations
@@ -22,12 +23,9 @@ import asyncio
 import logging
 from collections import deque
 from collections.abc import Callable
-from contextlib import suppress
 from typing import Any
 
-from google.protobuf.message import DecodeError
-
-from kvnode._core.gateway.slow_requests import SlowRequests
+from kvnode._core.gateway.slow_requests import SlowRequests, outline
 from kvnode._core.http2.connection import Http2
 from kvnode._core.shared.counters import APPLIED, COMMIT, SOLE, SharedCounters
 from kvnode.base.authors import CERTIFICATE
@@ -55,6 +53,7 @@ _MESSAGES: dict[int, Any] = {
     Kind.TXN_BATCH: kvnodepb.TxnBatch, Kind.PUBLISH: kvnodepb.PublishRequest,
 }
 _PARTS = ("success", "failure", "compare", "puts", "deletes", "txns")
+_OPERATIONS = ("request_range", "request_put", "request_delete_range", "request_txn")
 
 
 class Stages:
@@ -184,19 +183,21 @@ class SlowLog:
 def key_fields(kind: int, body: bytes) -> Fields:
     """Returns the key range of a request. One with several parts has that of its first."""
     fields: Fields = {}
-    with suppress(KeyError, DecodeError):
-        request = _MESSAGES[kind].FromString(body)
-        while not isinstance(request, bytes) and not hasattr(request, "key"):
-            if isinstance(request, rpcpb.RequestOp):
-                parts = [[part for _, part in request.ListFields()]]
-            else:
-                parts = [getattr(request, name, []) for name in _PARTS]
-                fields.setdefault("parts", sum(map(len, parts)))
-            request = next((part[0] for part in parts if part), b"")
-        texts = {"key": getattr(request, "key", request),
-                 "range-end": getattr(request, "range_end", b"")}
-        fields = {field: log_text(text) for field, text in texts.items() if text} | fields
-    return fields
+    if kind not in _MESSAGES:
+        return fields
+    schema, data = _MESSAGES[kind].DESCRIPTOR, memoryview(body)
+    while schema is not None:
+        found = {schema.fields_by_number[number].name: field
+                 for number, field in outline(data).items() if number in schema.fields_by_number}
+        if "key" in schema.fields_by_name:
+            return {name.replace("_", "-"): log_text(bytes(found[name][2]))
+                    for name in ("key", "range_end") if name in found} | fields
+        parts = [name for name in _PARTS + _OPERATIONS if name in found]
+        fields.setdefault("parts", sum(found[name][0] for name in parts))
+        if not parts:
+            return fields
+        schema, data = schema.fields_by_name[parts[0]].message_type, found[parts[0]][1]
+    return {"key": log_text(bytes(data))} | fields      # a key that a publication deletes
 
 
 def _seconds(us: int) -> str:

@@ -91,7 +91,7 @@ def test_a_batch_refuses_its_remaining_items(machine: Machine) -> None:
 
 def test_a_batch_without_writes_gets_less(machine: Machine) -> None:
     reads = (Txn((Compare(b"k", 0, 0),)),) * 100
-    for last, applied in ((Txn(), 20), (Txn((), (), (WRITE,)), 101)):
+    for last, applied in ((Txn(), 19), (Txn((), (), (WRITE,)), 101)):
         _, body = run(machine, PutBatch((*reads, last), Kind.TXN_BATCH))
         assert BatchResponse.FromString(body).applied == applied
 

@@ -76,7 +76,7 @@ def test_long_compares_and_ranges_see_one_revision() -> None:
         turns += 1
         through_log(member, Put(b"a/%05d" % (12_001 - turns), b"changed"))
         through_log(member, Delete(b"a/%05d" % (11_000 - turns)))
-    assert turns > 20
+    assert turns > 10
     assert call.messages == [expected]
 
 

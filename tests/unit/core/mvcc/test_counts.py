@@ -13,6 +13,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from kvnode._core.mvcc import counts, ranges
+from kvnode._core.shared.work import work_done
 from kvnode._core.state.machine import Machine
 from kvnode._core.storage.store_txn import TREE_BLOCKS, TREE_KEYS
 from kvnode.base.codes import Code
@@ -128,12 +129,13 @@ def work_of(w: Writer, r: Request) -> int:
     w.commit(freed=w.history.compacted)
     reader = ranges.RangeReader(w.store)
     reader.refresh()
+    before = work_done()
     long = ranges.LongRange(reader, body_of(r))
     while not long.step(50, 0):
         pass
     reader.close()
     assert answer_of(long.code, long.take()) == execute(w.history, r)
-    return long.work
+    return work_done() - before
 
 
 @pytest.mark.parametrize("options", [

@@ -1,0 +1,37 @@
+"""Declarations of lease_listings.pyx."""
+
+from libc.stdint cimport int64_t, uint32_t, uint64_t
+
+from kvnode._core.admission.admission cimport Admission
+from kvnode._core.bytes.buf cimport kv_buf
+from kvnode._core.lease.leases cimport Attachment
+from kvnode._core.mvcc.go_sort cimport Sorter
+from kvnode._core.mvcc.ranges cimport RangeReader
+
+
+cdef class Listing:
+    cdef kv_buf out            # the fields of the response after its header
+    cdef size_t held_bytes     # about the size of what it has gathered
+    cdef int64_t revision      # for the header
+    cdef int code              # once it has ended
+    cdef size_t listed
+    cdef uint64_t until        # the work at which the slice ends
+
+    # Runs one slice. Returns whether the listing has ended.
+    cdef bint step(self, Admission admission, RangeReader reader, uint32_t user) except -1
+
+
+cdef class KeyListing(Listing):
+    cdef int64_t lease
+    cdef bint is_alive
+    cdef Attachment at
+    cdef bint gathered
+    cdef kv_buf keys           # see push_key
+    cdef kv_buf order          # a u32 offset into `keys` for each
+    cdef Sorter sorter
+
+    cdef int gather(self, RangeReader reader) except -1
+
+
+cdef class IdListing(Listing):
+    cdef const unsigned char[::1] ids

@@ -1,0 +1,127 @@
+"""Lists the keys of a lease, or all leases, one slice at a time. Caller: lease_calls.
+
+Attachments have no history, so each slice sees its own snapshot.
+
+Invariants:
+1. A key that stays attached during the whole listing is listed once. One that is attached or
+   detached meanwhile may be listed or not.
+2. Keys are gathered only from a snapshot in which the user may read all keys of the lease.
+"""
+
+from kvnode._core.auth.grants cimport GRANTS_UNDECIDED
+from kvnode._core.bytes.buf cimport kv_buf_free, kv_load_u64, kv_put_u32, kv_slice, kv_slice_cmp
+from kvnode._core.codec.lease_messages cimport put_lease_key, put_lease_status, put_time_to_live
+from kvnode._core.lease.leases cimport visit_lease_keys
+from kvnode._core.mvcc.go_sort cimport go_sort
+from kvnode._core.mvcc.records cimport check_memory, must
+from kvnode._core.mvcc.writer cimport next_key, push_key
+from kvnode._core.shared.codes cimport CODE_REQUEST_TOO_LARGE
+from kvnode._core.shared.work cimport BYTES_PER_WORK, SLICE_WORK, WORK_STEP, count_work, work_done
+
+from kvnode.base.limits import LEASE_KEYS_BYTES_MAX
+
+
+cdef class Listing:
+    def __dealloc__(self):
+        kv_buf_free(&self.out)
+
+    cdef bint step(self, Admission admission, RangeReader reader, uint32_t user) except -1:
+        raise NotImplementedError
+
+
+cdef bint gather_key(void *listing, kv_slice key) noexcept nogil:
+    kv_put_u32(&(<KeyListing> listing).order, (<KeyListing> listing).keys.n)
+    push_key(&(<KeyListing> listing).keys, key)
+    (<KeyListing> listing).gathered = work_done() < (<KeyListing> listing).until
+    return (<KeyListing> listing).gathered
+
+
+cdef inline kv_slice key_at(void *listing, size_t i) noexcept nogil:
+    cdef size_t at = (<uint32_t *> (<KeyListing> listing).order.p)[i]
+    return next_key(&(<KeyListing> listing).keys, &at)
+
+
+cdef bint key_less(void *listing, size_t i, size_t j) noexcept nogil:
+    cdef kv_slice key = key_at(listing, i)
+    count_work(key.n // BYTES_PER_WORK)
+    return kv_slice_cmp(key, key_at(listing, j)) < 0
+
+
+cdef void swap_keys(void *listing, size_t i, size_t j) noexcept nogil:
+    cdef uint32_t *order = <uint32_t *> (<KeyListing> listing).order.p
+    order[i], order[j] = order[j], order[i]
+
+
+cdef class KeyListing(Listing):
+    """A LeaseTimeToLiveResponse with its keys in byte order. The times are in seconds."""
+
+    def __cinit__(self, int64_t lease, int64_t left, int64_t granted):
+        self.lease = lease
+        self.is_alive = left >= 0
+        put_time_to_live(&self.out, lease, left, granted)
+
+    def __dealloc__(self):
+        kv_buf_free(&self.keys)
+        kv_buf_free(&self.order)
+        kv_buf_free(&self.sorter.later)
+
+    cdef int gather(self, RangeReader reader) except -1:
+        """Gathers the next keys. Returns CODE_*."""
+        self.revision = reader.heads.revision
+        self.gathered = True
+        if self.is_alive:
+            must(visit_lease_keys(&reader.store.ops, reader.txn, self.lease, &self.at, gather_key,
+                                  <void *> self))
+        check_memory(self.keys.err or self.order.err)
+        self.at.sub += 1
+        self.held_bytes = self.keys.n
+        return CODE_REQUEST_TOO_LARGE if self.held_bytes > LEASE_KEYS_BYTES_MAX else 0
+
+    cdef bint step(self, Admission admission, RangeReader reader, uint32_t user) except -1:
+        cdef void *listing = <void *> self
+        cdef kv_slice key
+        self.until = work_done() + SLICE_WORK
+        if not self.gathered:
+            self.code = admission.lease(reader, user, self.lease, False) or self.gather(reader)
+            if self.code:
+                return self.code != GRANTS_UNDECIDED
+        cdef size_t count = self.order.n // sizeof(uint32_t)
+        if not (self.gathered
+                and go_sort(&self.sorter, listing, count, key_less, swap_keys, self.until)):
+            return False
+        while self.listed < count:
+            if work_done() >= self.until:
+                return False
+            key = key_at(listing, self.listed)
+            # A key that was put between two slices has been gathered twice.
+            if self.listed == 0 or key_less(listing, self.listed - 1, self.listed):
+                put_lease_key(&self.out, key)
+            self.listed += 1
+            count_work(WORK_STEP)
+        check_memory(self.sorter.later.err)
+        kv_buf_free(&self.keys)
+        return True
+
+
+cdef class IdListing(Listing):
+    """A LeaseLeasesResponse. `ids` has a u64 for each lease."""
+
+    def __cinit__(self, ids, int64_t revision):
+        self.ids = ids
+        self.revision = revision
+
+    cdef bint step(self, Admission admission, RangeReader reader, uint32_t user) except -1:
+        cdef int64_t lease
+        self.until = work_done() + SLICE_WORK
+        while self.listed < <size_t> self.ids.shape[0] // 8:
+            if work_done() >= self.until:
+                return False
+            lease = kv_load_u64(&self.ids[8 * self.listed])
+            self.code = admission.lease(reader, user, lease, False)
+            if self.code:
+                return self.code != GRANTS_UNDECIDED
+            put_lease_status(&self.out, lease)
+            self.held_bytes = self.out.n
+            self.listed += 1
+            count_work(WORK_STEP)
+        return True

@@ -1,0 +1,126 @@
+# distutils: language = c++
+"""Remembers the ranges of the index in which the applier has nothing to find.
+
+A key that is deleted and compacted stays in the index until it is freed, and then in a memtable
+until that is flushed. Members differ in their progress, so the budget can't count such keys. The
+first scan that passes a run of them notes it here as a *gap*, and later scans jump over it
+(key_index.pyx). For example, with the live keys "a" and "z" around a million unfreed ones:
+
+    after a scan        ["a\\0", "z")
+    after a put of "m"  ["a\\0", "m")  ["m\\0", "z")
+
+Invariants:
+1. A gap has no key that is live, or was deleted after the compact revision.
+2. Gaps neither overlap nor touch.
+3. They are only in memory, and no response or verdict depends on them.
+4. Above BYTES_MAX they are forgotten, and later ones have to be twice as long.
+"""
+
+from cython.operator cimport dereference, predecrement
+from libc.stdint cimport uint8_t
+from libcpp.map cimport map as ordered_map
+from libcpp.string cimport string
+
+from kvnode._core.storage.store cimport is_below
+
+cdef enum:
+    BYTES_MAX = 16 << 20
+    GAP_BYTES = 128           # besides its bounds
+    DOUBLINGS_MAX = 6
+
+ctypedef ordered_map[string, string] Bounds       # from each gap's low bound to its high one
+ctypedef ordered_map[string, string].iterator Gap
+
+
+cdef inline string copy_of(kv_slice key) noexcept nogil:
+    return string(<const char *>key.p, key.n) if key.n else string()
+
+
+cdef inline kv_slice low_of(Gap gap) noexcept nogil:
+    return kv_slice(<const uint8_t *>dereference(gap).first.data(), dereference(gap).first.size())
+
+
+cdef inline kv_slice high_of(Gap gap) noexcept nogil:
+    return kv_slice(<const uint8_t *>dereference(gap).second.data(), dereference(gap).second.size())
+
+
+cdef inline bint reaches(const string &high, const string &key) noexcept nogil:
+    return high.empty() or high.compare(key) >= 0
+
+
+cdef void insert(Gaps *g, const string &low, string *high) noexcept nogil:
+    """Adds a gap unless it is empty. It takes the bytes of *high."""
+    if low.compare(high[0]) != 0:
+        g.bytes += GAP_BYTES + low.size() + high.size()
+        high.swap(dereference(<Bounds *>g.bounds)[low])
+
+
+cdef Gap erase(Gaps *g, Gap gap) noexcept nogil:
+    g.bytes -= GAP_BYTES + low_of(gap).n + high_of(gap).n
+    return (<Bounds *>g.bounds).erase(gap)
+
+
+cdef bint gaps_skip(const Gaps *g, kv_slice *start, kv_slice *stop) noexcept nogil:
+    cdef Bounds *bounds = <Bounds *>g.bounds
+    stop.n = 0
+    if bounds == NULL:
+        return True
+    cdef Gap gap = bounds.upper_bound(copy_of(start[0]))
+    if gap != bounds.end():
+        stop[0] = low_of(gap)
+    if gap != bounds.begin() and is_below(start[0], high_of(predecrement(gap))):
+        start[0] = high_of(gap)
+    return start.n != 0
+
+
+cdef void gaps_add(Gaps *g, kv_slice low, bint after, kv_slice high) noexcept nogil:
+    if g.bytes > BYTES_MAX:
+        return
+    if g.bounds == NULL:
+        g.bounds = new Bounds()
+    cdef Bounds *bounds = <Bounds *>g.bounds
+    cdef string first = copy_of(low), end = copy_of(high)
+    if after:
+        first.push_back(0)
+    cdef Gap gap = bounds.upper_bound(first), before = gap
+    if gap != bounds.begin() and reaches(dereference(predecrement(before)).second, first):
+        gap = before
+        first = dereference(gap).first
+    while gap != bounds.end() and reaches(end, dereference(gap).first):
+        if not end.empty() and reaches(dereference(gap).second, end):
+            end = dereference(gap).second
+        gap = erase(g, gap)
+    insert(g, first, &end)
+
+
+cdef void gaps_remove(Gaps *g, kv_slice key) noexcept nogil:
+    cdef Bounds *bounds = <Bounds *>g.bounds
+    if bounds == NULL:
+        return
+    cdef string middle = copy_of(key)
+    cdef Gap gap = bounds.upper_bound(middle)
+    if gap == bounds.begin() or not is_below(key, high_of(predecrement(gap))):
+        return
+    # The old bounds are not copied, because they may be far longer than the key.
+    cdef string high = middle
+    high.swap(dereference(gap).second)
+    g.bytes += key.n - high.size()
+    if middle.compare(dereference(gap).first) == 0:
+        erase(g, gap)
+    middle.push_back(0)
+    insert(g, middle, &high)
+    gaps_make_room(g)
+
+
+cdef void gaps_make_room(Gaps *g) noexcept nogil:
+    cdef int doublings = min(g.doublings + 1, DOUBLINGS_MAX)
+    if g.bytes > BYTES_MAX:
+        gaps_clear(g)
+        g.doublings = doublings
+
+
+cdef void gaps_clear(Gaps *g) noexcept nogil:
+    cdef Bounds *bounds = <Bounds *>g.bounds
+    del bounds
+    g.bounds = NULL
+    g.bytes = g.doublings = 0
