@@ -18,6 +18,7 @@ from bench.costs import generation, shapes
 from bench.costs.generation import KINDS, Request
 from bench.costs.measured_node import MeasuredNode, anonymous_bytes
 from bench.costs.senders import SENDERS, connect_native, protocols_of
+from kvnode.api.service import RPCS
 from kvnode.base.codes import NEEDS, Code, Kind, Need
 from kvnode.base.limits import MIB
 from kvnode.net import native
@@ -26,8 +27,8 @@ from kvnode.proto import rpc_pb2 as pb
 from tests.support import users
 
 # A case is cut off after this much CPU time of the node. Its later turns would be like the first.
-SHORT_SECONDS, LONG_SECONDS = 0.08, 1.0
-COSTLY_SECONDS = 0.03       # a request that takes less does not depend on the shape
+SHORT_SECONDS, LONG_SECONDS = 0.04, 0.5
+COSTLY_SECONDS = 0.02       # a request that takes less does not depend on the shape
 CALM_SECONDS = 0.004        # a node that has answered is done once it is idle for this long
 SILENT_SECONDS = 0.3        # an idle node is not going to answer after this long
 HUNG_SECONDS = 20
@@ -114,6 +115,18 @@ def flood(case: Case, connections: int, copies: int) -> Case:
     return case._replace(connections=connections, copies=max(1, min(copies, fitting)))
 
 
+def as_writes(costs: list[Cost]) -> list[Case]:
+    """Returns a reader's cases for the writer. A write may take seconds, so this chooses the
+    costliest variant of each field, and of each kind of operation."""
+    chosen = {}
+    for cost in sorted(costs, key=lambda cost: cost.turn_seconds):
+        request = generation.with_write(cost.case.request)
+        field, *rest = request.label.split(" ")
+        if cost.status in ("", "OK", "PERMISSION_DENIED", "UNKNOWN"):
+            chosen[(field, *rest[:1])] = cost.case._replace(request=request, user="writer")
+    return [case for case in chosen.values() if case.writes]
+
+
 class Search:
     def __init__(self, node: MeasuredNode, shape: str, scale: float) -> None:
         self.node, self.shape, self.scale = node, shape, scale
@@ -128,6 +141,8 @@ class Search:
         await self.settle()
         writes: list[Case] = []
         for rpc in rpcs:
+            if self.shape != "few_keys" and NEEDS[rpc] == Need.ROOT and least_user(rpc) != "root":
+                continue        # it is refused before it meets the shape
             cases = [Case(request, least_user(rpc), protocols_of(rpc)[0])
                      for request in generation.requests(rpc, revisions)]
             costs = [await self.measure(case, SHORT_SECONDS) for case in cases]
@@ -136,27 +151,29 @@ class Search:
             for case, seconds in self.follow_up(costs):
                 yield await self.measure(case, seconds)
             if NEEDS[rpc] == Need.KEYS:
-                writes += [case._replace(request=generation.with_write(case.request), user="writer")
-                           for case in cases]
-        writes = [case for case in writes if case.writes]
+                writes += as_writes(costs)
         for case in sorted(writes, key=destruction):
             yield await self.measure(case, SHORT_SECONDS)
 
     def follow_up(self, costs: list[Cost]) -> list[tuple[Case, float]]:
         """Returns further cases for an RPC, each with the CPU time after which it is cut off."""
         accepted = [cost for cost in costs if cost.status in ("OK", "")] or costs
-        case = max(accepted, key=lambda cost: (cost.seconds > COSTLY_SECONDS, cost.turn_seconds)).case
+        case = max(accepted, key=lambda one: (one.seconds > COSTLY_SECONDS, one.turn_seconds)).case
         everywhere = [case._replace(protocol=one) for one in protocols_of(case.request.rpc)]
         cases = []
         if self.shape == "few_keys":
+            senders = ["stranger"] + [case.user] * (NEEDS[case.request.rpc] != Need.ROOT)
             cases += [flood(one._replace(user=user), 1, 10_000)
-                      for one in everywhere for user in (case.user, "stranger")]
+                      for one in everywhere for user in senders]
             for request in generation.largest_requests(case.request.rpc, self.scale):
-                cases += [flood(case._replace(request=request), 1, 2),
-                          everywhere[-1]._replace(request=request, user="stranger")]
+                cases.append(flood(case._replace(request=request), 1, 2))
+                if request.rpc in RPCS:
+                    cases.append(Case(request, "stranger", "gRPC"))
             return [(one, SHORT_SECONDS) for one in cases]
         if max(cost.seconds for cost in costs) < COSTLY_SECONDS * min(self.scale, 1):
             return []
+        if case.user == "root":         # a hash goes on after its client has left
+            return [(flood(case, 1, 2), SHORT_SECONDS)]
         cases += [flood(case, 1, 400), *(flood(one, 32, 10) for one in everywhere)]
         # A request that has not answered yet may still change its work, from scanning to sorting.
         silent = [cost.case for cost in costs if not cost.status]

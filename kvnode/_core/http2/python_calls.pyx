@@ -288,7 +288,7 @@ cdef class LocalCall(LocalClient):
             self.streams.take_output(s, chunk, len(chunk))
             self.chunks.append(chunk)
             self.holder.add(len(chunk))
-            if not s.route.server_streams and <int64_t> self.left > self.streams.accounts.one_max:
+            if not s.route.server_streams and self.left > <size_t> self.streams.accounts.one_max:
                 # Python would decode it in one turn, into several times its size.
                 self.cancel()
                 self.run(self.on_end, GRPC_RESOURCE_EXHAUSTED, "the response is larger than "
