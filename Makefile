@@ -14,7 +14,7 @@
 # make sim           replays one seed of the simulated cluster: make sim SEED=7
 # make sim-bugs      checks that the simulator catches a list of injected bugs
 # make sim-many      runs new seeds, or those from FIRST on, for SECONDS (600) and prints them
-# make bench-costs   measures the CPU time of the costliest requests against their budget
+# make bench-costs   searches for requests that hold up a node or fill its memory: ARGS=--help
 # make bench-cleaning checks for 12 minutes that background work keeps up with writes
 # make fuzz          attacks every listener of a running cluster for SECONDS (600): ARGS=--help
 # make soak          uses the whole product for SECONDS (3600) while members are killed and frozen

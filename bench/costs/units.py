@@ -1,6 +1,7 @@
 """Measures the CPU time of the costliest requests against the units that they are charged.
 
-`make bench-costs` runs it, and docs/design/bounds.md explains the budget. Each case is applied by
+Run `python -m bench.costs.units`. docs/design/bounds.md explains the budget.
+Each case is applied by
 the real state machine on LMDB, without a log or a client. A case fails if it takes longer than its
 units and its bytes allow. The allowance is relative to a step through the index on this machine.
 """
@@ -200,7 +201,7 @@ def cases(keys: int) -> Iterator[Case | Setup]:
     scans = batch_of(Txn((Compare(b"a/", 0, 0, end=b"a0"),)).encode(), 100)
     yield Case("compare deleted keys", scans)
     yield Case("compact", [Compact(0)])
-    yield Case("compare them before they are freed", scans, "the progress of freeing")
+    yield Case("compare them before they are freed", scans, "one pass over the keys")
     yield Setup([WRITE, Compact(0)], flush=False)
     yield Case("compare a range before freed keys",
                batch_of(Txn((Compare(b"a", 0, 0, end=b"a/"),)).encode(), 100))
