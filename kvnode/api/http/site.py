@@ -139,6 +139,7 @@ async def invoke(
 
     The call is given up soon after `is_gone()` returns True, because a read can take minutes.
     """
+    timer: asyncio.TimerHandle
 
     def check_client() -> None:
         nonlocal timer

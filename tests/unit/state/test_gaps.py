@@ -69,6 +69,8 @@ def test_results_equal_those_of_the_model(seed: int) -> None:
         start, end = sorted(rng.sample([b"\0", *keys], 2))
         end = rng.choice([end, end, b"\0"])
         revision = pair.machine.revision
+        # The model does not check guards, so this one has to hold.
+        live = sum(visit.kv is not None for visit in pair.model.mvcc.visits(start, end, 0))
         compare = Compare(start, 0, rng.choice([0, 3]), number=0, end=end)
         apply(rng.choice([
             Put(start), Put(rng.choice(keys)), Delete(start, end, prev_kv=True),
@@ -76,7 +78,7 @@ def test_results_equal_those_of_the_model(seed: int) -> None:
             Txn((compare,), (Put(rng.choice(keys)), Range(start, end))),
             Txn((), (Range(start, end, revision=revision - rng.randrange(3)),)),
             PutBatch((Txn((compare,)),) * 3, Kind.TXN_BATCH),
-            Publish((), (), revision, (Guard(start, end, rng.randrange(2)),)),
+            Publish((), (), revision, (Guard(start, end, live),)),
         ]))
         if rng.random() < 0.03:
             pair.machine.free_some(10)
