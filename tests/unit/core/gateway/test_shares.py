@@ -18,7 +18,7 @@ from tests.ext.memory_store import MemStore
 from tests.oracle.requests import LeaseGrant, Put, PutBatch, Range, Request, UserChange
 from tests.support.h2_client import Pair, message
 from tests.support.state_machine import run
-from tests.unit.core.gateway.one_member import OneMember
+from tests.unit.core.gateway.one_member import CLUSTER, OneMember
 
 KEYS = [b"a/%05d" % (n * 7919 % 25_000) for n in range(25_000)]
 LARGE, EMPTY, FORBIDDEN = 7, 8, 9       # leases
@@ -34,7 +34,7 @@ def work_of(turn: Callable[[], object]) -> int:
 @pytest.fixture
 def store() -> MemStore:
     store = MemStore()
-    machine = Machine(store, 1, 1)
+    machine = Machine(store, 1, CLUSTER)
     for lease in (LARGE, EMPTY, FORBIDDEN):
         run(machine, LeaseGrant(lease, 60))
     run(machine, PutBatch(tuple(Put(key, bytes(16) + key[::-1], lease=LARGE) for key in KEYS)))
@@ -75,7 +75,7 @@ class Leases:
     """LeaseCalls with authentication on. AL and BO may read and write the keys under a/."""
 
     def __init__(self, store: MemStore) -> None:
-        self.machine, self.reader = Machine(store, 1, 1), RangeReader(store)
+        self.machine, self.reader = Machine(store, 1, CLUSTER), RangeReader(store)
         self.calls = LeaseCalls(Calls(), lambda: None, cluster=1, member=2)
         self.responses: list[tuple[int, int, int, bytes]] = []
         right = {"permType": "READWRITE", "key": b"a/", "range_end": b"a0"}
