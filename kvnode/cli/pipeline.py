@@ -37,6 +37,7 @@ from kvnode.cli.flags import (
     command,
     number,
     positional,
+    refuse_both,
     switch,
     when,
 )

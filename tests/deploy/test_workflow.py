@@ -6,8 +6,8 @@ import subprocess
 
 import pytest
 
-from tests.support.programs import program
 from tests.support.paths import ROOT
+from tests.support.programs import program
 
 WORKFLOWS = [*(ROOT / ".github/workflows").iterdir(), ROOT / "examples/github_actions.yml"]
 

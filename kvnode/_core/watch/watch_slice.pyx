@@ -180,20 +180,20 @@ cdef class Slice:
         r.start = hit
         r.head_n = head_n
         r.events = 0
-        cdef size_t size = self.select(&hit, flags, head_n)
+        cdef size_t size = self.select(&hit, flags, head_n, spent)
         if hit != NO_HIT:                 # it needs fragments, which have one more field
             hit = r.start
             head_n += 2
-            size = self.select(&hit, flags, head_n)
+            size = self.select(&hit, flags, head_n, spent)
         while size:
             r.parts.push_back(self.join(size))
             r.events += self.selected.size()
             spent[0] += size // WORK_BYTES
-            size = self.select(&hit, flags, head_n)
+            size = self.select(&hit, flags, head_n, spent)
         r.cached = True
         return r
 
-    cdef size_t select(self, uint32_t *hit, uint8_t flags, size_t head_n) except? 0:
+    cdef size_t select(self, uint32_t *hit, uint8_t flags, size_t head_n, uint64_t *spent) except? 0:
         """Selects the events of one message, and moves *hit past them. Returns their bytes."""
         cdef size_t size = 0
         cdef Event *e
@@ -211,6 +211,8 @@ cdef class Slice:
                     break
                 self.selected.push_back(span)
                 size += span.n
+            else:
+                spent[0] += 1
             hit[0] = self.hits[hit[0]].next
         return size
 
