@@ -29,7 +29,7 @@ def alarm_text(alarm: int, member: int) -> str:
     return f"memberID:{member}  alarm:{known.name if known else alarm}"
 
 
-def status(node: Node, request: Message, reply: Reply, native: bool = False) -> Message:
+def status(node: Node, request: rpcpb.StatusRequest, reply: Reply, native: bool = False) -> Message:
     """Describe this member, without a read index. Native clients see kvnode's own version."""
     # The header comes first because it waits until acknowledged writes are in the database.
     header = node.header()
@@ -39,6 +39,7 @@ def status(node: Node, request: Message, reply: Reply, native: bool = False) -> 
     if facts.quarantine:
         errors.append(f"in quarantine: {facts.quarantine}")
     errors += facts.warnings
+    oldest_revision, oldest_time_ms = node.history_start() if request.history else (0, 0)
     return rpcpb.StatusResponse(
         header=header,
         version=__version__ if native else ETCD_VERSION,
@@ -53,6 +54,8 @@ def status(node: Node, request: Message, reply: Reply, native: bool = False) -> 
         storageVersion=facts.downgrade or ETCD_STORAGE_VERSION,
         dbSizeQuota=facts.quota_bytes,
         downgradeInfo={"enabled": bool(facts.downgrade), "targetVersion": facts.downgrade},
+        oldest_revision=oldest_revision,
+        oldest_time_ms=oldest_time_ms,
     )
 
 

@@ -152,6 +152,9 @@ class Node(Protocol):
     def header(self) -> rpcpb.ResponseHeader:
         """Return a response header for the current state."""
 
+    def history_start(self) -> tuple[int, int]:
+        """Return the oldest revision and the oldest Unix time in ms that can be read, or zeros."""
+
     def facts(self) -> Facts: ...
 
     def propose(self, kind: int, body: bytes, done: Done, user: int, author: bytes = b"") -> None:

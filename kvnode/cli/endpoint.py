@@ -1,4 +1,4 @@
-"""The `endpoint` commands and `status`, which query each member. Compatible with etcdctl."""
+"""etcdctl's `endpoint` commands, and our own `status`. They query each member."""
 
 from __future__ import annotations
 
@@ -9,13 +9,16 @@ from typing import Any
 
 from kvnode.base.codes import Code
 from kvnode.base.errors import KvnodeError, RequestError
+from kvnode.base.times import format_time, from_ms
 from kvnode.cli import formats
 from kvnode.cli.cluster_view import human_bytes, row_lines
 from kvnode.cli.fault import EXIT_ERROR, Fault, hint_for
 from kvnode.cli.flags import Args, number, switch
+from kvnode.cli.output import Output
 from kvnode.cli.printing import duration, report, write_line
 from kvnode.cli.session import client_command, connect, endpoints, login, output
 from kvnode.client.client import Client
+from kvnode.client.results import StatusResult
 
 CLUSTER = switch("cluster", "Use all endpoints from the cluster's member list")
 
@@ -43,6 +46,31 @@ _STATUS_COLUMNS: Columns = {
 _HASH_COLUMNS: Columns = {"hash": lambda h: h.hash, "hash revision": lambda h: h.hash_revision}
 
 
+def _role(status: StatusResult) -> str:
+    if status.leader == status.header.member_id:
+        return "leader"
+    return "learner" if status.is_learner else "follower"
+
+
+def _history(status: StatusResult) -> str:
+    if not status.oldest_revision:
+        return ""
+    text = f"since revision {status.oldest_revision}"
+    if status.oldest_time_ms:
+        # Rounded up, so that --at accepts the printed time.
+        text += f", {format_time(from_ms(status.oldest_time_ms + 999))}"
+    return text
+
+
+_OVERVIEW_COLUMNS: Columns = {
+    "ID": _STATUS_COLUMNS["ID"],
+    "role": _role,
+    "revision": lambda s: s.header.revision,
+    "history": _history,
+    **{name: _STATUS_COLUMNS[name] for name in ("db size", "in use", "quota", "errors")},
+}
+
+
 @client_command("", CLUSTER)
 def status(args: Args) -> int:
     """Prints the status of each endpoint.
@@ -51,6 +79,23 @@ def status(args: Args) -> int:
     is leader, is learner, raft term, raft index, applied index, errors, downgrade
     """
     return EXIT_ERROR if _show_each(args, "status", "Status", Client.status, _STATUS_COLUMNS) else 0
+
+
+@client_command("", CLUSTER)
+def overview(args: Args) -> int:
+    """Prints each member's role and size, and how far back its history goes.
+
+    `kvnode endpoint status` prints etcdctl's columns instead.
+    """
+    out = output(args, "protobuf")
+    responses, error = _ask_each(args, "status", lambda client: client.status(history=True))
+    if out.name == "simple":
+        for url, response in responses:
+            write_line(url, *(f"  {name:9} {text}" for name, cell in _OVERVIEW_COLUMNS.items()
+                              if (text := cell(response))))
+    else:
+        _show(out, "Status", responses, _OVERVIEW_COLUMNS)
+    return EXIT_ERROR if error else 0
 
 
 @client_command("", CLUSTER)
@@ -112,6 +157,13 @@ endpoint = {"status": status, "health": health, "hashkv": hashkv}
 def _show_each(args: Args, what: str, json_key: str, call: Callable, columns: Columns) -> str:
     """Calls each endpoint, and prints the responses and errors. Returns the last error, or ""."""
     out = output(args, "protobuf")
+    responses, last_error = _ask_each(args, what, call)
+    _show(out, json_key, responses, columns)
+    return last_error
+
+
+def _ask_each(args: Args, what: str, call: Callable) -> tuple[list[tuple[str, Any]], str]:
+    """Returns each endpoint that responds with its response, and the last error or ""."""
     responses, last_error = [], ""
     for url in all_endpoints(args):
         try:
@@ -120,6 +172,10 @@ def _show_each(args: Args, what: str, json_key: str, call: Callable, columns: Co
         except KvnodeError as error:
             last_error = str(error) or repr(error)
             report(f"Failed to get the {what} of endpoint {url} ({error})", hint_for(error))
+    return responses, last_error
+
+
+def _show(out: Output, json_key: str, responses: list[tuple[str, Any]], columns: Columns) -> None:
     if out.name == "json":
         formats.print_json([{"Endpoint": url, json_key: formats.plain(response)}
                             for url, response in responses] or None)
@@ -130,7 +186,6 @@ def _show_each(args: Args, what: str, json_key: str, call: Callable, columns: Co
         rows = [[url, *(cell(result) for cell in columns.values())] for url, result in responses]
         for line in row_lines(out, ["endpoint", *columns], rows):
             write_line(line)
-    return last_error
 
 
 def all_endpoints(args: Args) -> list[str]:

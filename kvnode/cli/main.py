@@ -66,7 +66,7 @@ COMMANDS = {
     "elect": ("Concurrency", "lock", "elect", "Observes and participates in leader election"),
     "member": ("Cluster", "member", "member", "Lists, adds, removes, promotes, updates members"),
     "endpoint": ("Cluster", "endpoint", "endpoint", "Shows each endpoint's status, health or hash"),
-    "status": ("Cluster", "endpoint", "status", "Prints the status of each endpoint"),
+    "status": ("Cluster", "endpoint", "overview", "Prints each member's role, size and history"),
     "alarm": ("Cluster", "alarm", "alarm", "Lists and disarms alarms"),
     "defrag": ("Cluster", "maintenance", "defrag", "Defragments the storage of the members"),
     "upgrade": ("Cluster", "upgrade", "upgrade", "Shows the members' versions, finishes upgrades"),

@@ -239,6 +239,12 @@ def batch(bodies: Iterable[bytes]) -> bytes:
     return codec.encode_batch(bodies)
 
 
+def status_request(history: bool) -> bytes:
+    """Encodes a StatusRequest."""
+    history_field = 1000
+    return encode_fields([(history_field, 1)] if history else [])
+
+
 def message(*fields: int | bytes | str | Sequence[str | bytes] | None) -> bytes:
     """Encodes any message from its fields, which are numbered from 1. Used for rarer requests.
 

@@ -24,6 +24,7 @@ from kvnode.client.messages import (
     choose,
     key_range,
     message,
+    status_request,
 )
 from kvnode.client.results import (
     AuthResult,
@@ -396,9 +397,14 @@ class Operations:
 
     # --- maintenance of the connected member ------------------------------------------------------
 
-    async def status(self, *, timeout: float | None = None) -> results.StatusResult:
-        """Returns the member's version, sizes, leader and indexes."""
-        return await self._request(Kind.STATUS, b"", timeout)
+    async def status(
+        self, *, history: bool = False, timeout: float | None = None
+    ) -> results.StatusResult:
+        """Returns the member's version, sizes, leader and indexes.
+
+        history: also return the oldest revision and time that can be read.
+        """
+        return await self._request(Kind.STATUS, status_request(history), timeout)
 
     async def defragment(self, *, timeout: float | None = None) -> results.DefragmentResult:
         """Returns the unused space in the member's storage to the file system."""

@@ -320,8 +320,12 @@ class DowngradeInfo(Result):
     target_version: str
 
 
-class StatusResult(Response):
-    """The status of the member that responded. Sizes are in bytes."""
+class StatusResult(Response, numbers=(*range(1, 14), 1000, 1001)):
+    """The status of the member that responded. Sizes are in bytes.
+
+    `oldest_revision` and the Unix time `oldest_time_ms` say where the history begins. They are 0
+    without `history=True`, and on etcd.
+    """
 
     version: str
     db_size: int
@@ -335,6 +339,8 @@ class StatusResult(Response):
     storage_version: str
     db_size_quota: int
     downgrade_info: DowngradeInfo | None
+    oldest_revision: int
+    oldest_time_ms: int
 
 
 class DefragmentResult(Response):

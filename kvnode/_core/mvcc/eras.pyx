@@ -135,6 +135,23 @@ cdef int code_of(int rc) noexcept nogil:
     return CODE_CORRUPT if rc == REC_CORRUPT else CODE_UNAVAILABLE
 
 
+def oldest_time_ms(RangeReader reader not None):
+    """Returns the Unix time of the oldest revision that is readable and has a time, or 0."""
+    cdef EraTable t
+    cdef Record rec
+    cdef uint64_t compacted = reader.heads.compacted
+    assert reader.txn != NULL, "refresh the reader first"
+    eras_load(&t, &reader.store.ops, reader.txn)        # a failure leaves no eras
+    for era in range(t.count):
+        if t.eras[era].high_ms == 0 or is_compacted(&t, era, compacted):
+            continue
+        if t.eras[era].first >= compacted:
+            return t.eras[era].low_ms
+        if read_head(&reader.store.ops, reader.txn, compacted, 0, &rec) == REC_OK:
+            return rec.stamp.time_ms
+    return 0
+
+
 cdef class RevisionFinder:
     """Finds revisions by time. All its readers must belong to one cluster.
 

@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from dataclasses import dataclass
 
+from kvnode._core.mvcc.eras import oldest_time_ms
 from kvnode._core.shared.counters import (
     APPLIED,
     COMMIT,
@@ -90,6 +91,13 @@ class LocalMember:
             revision=revision,
             raft_term=self.counters.get(TERM),
         )
+
+    def history_start(self) -> tuple[int, int]:
+        if self.view.reader is None or self.counters.get(QUARANTINE):
+            return 0, 0
+        reader = self.view.snapshot()
+        self.turns.soon()
+        return max(reader.compact_revision, 1), oldest_time_ms(reader)
 
     def facts(self) -> Facts:
         view, counters = self.view, self.counters

@@ -203,7 +203,7 @@ def test_endpoint_status_of_the_cluster(ctl: Run, nodes: list[Recorded]) -> None
     both = f"{nodes[1].endpoint}, {rest}\n{nodes[0].endpoint}, {rest}\n"
     assert out(ctl("endpoint", "status", "--cluster")).decode() == both
     assert out(ctl("endpoint", "--cluster", "status")).decode() == both
-    assert out(ctl("status", "--cluster")).decode() == both
+    assert out(ctl("status", "--cluster")).count(b"  role      leader\n") == 2
     assert ok(ctl("endpoint", "status")).decode() == f"{nodes[0].endpoint}, {rest}\n"
     assert ok(ctl("status", "-w", "json")).decode() == (
         f'[{{"Endpoint":"{nodes[0].endpoint}","Status":{{{header(1)},"version":"3.7.0",'
@@ -219,7 +219,7 @@ def test_endpoint_status_of_the_cluster(ctl: Run, nodes: list[Recorded]) -> None
 
 def test_members_without_a_native_url_are_named(ctl: Run, nodes: list[Recorded]) -> None:
     del nodes[0].members[0].zmqURLs[:]
-    done = ctl("status", "--cluster")
+    done = ctl("endpoint", "status", "--cluster")
     assert (done.status, done.out.count(b"\n")) == (0, 1)
     assert done.err == (
         f"Warning: member {OTHER:x} is left out: b has no native URL, set its --listen-zmq-urls "
