@@ -187,6 +187,7 @@ BODIES: dict[Kind, Body] = {
     Kind.SNAPSHOT: Body(text="a file in etcd's format; see Streams"),
     Kind.REVISION_AT: Body(text="the last revision at or before a time"),
     Kind.RECORD_BACKUP: Body(text="every member's /metrics reports the age of the last backup"),
+    Kind.STATUS: Body(text="with `history`, also the oldest revision and time"),
     Kind.UPGRADE_STATUS: Body(text="the format in force, and each member's version"),
     Kind.UPGRADE_FINISH: Body(text="puts the newest format in force; a second one changes nothing"),
 }

@@ -91,8 +91,10 @@ def overview(args: Args) -> int:
     responses, error = _ask_each(args, "status", lambda client: client.status(history=True))
     if out.name == "simple":
         for url, response in responses:
-            write_line(url, *(f"  {name:9} {text}" for name, cell in _OVERVIEW_COLUMNS.items()
-                              if (text := cell(response))))
+            write_line(url)
+            for name, cell in _OVERVIEW_COLUMNS.items():
+                if text := cell(response):
+                    write_line(f"  {name:9} {text}")
     else:
         _show(out, "Status", responses, _OVERVIEW_COLUMNS)
     return EXIT_ERROR if error else 0

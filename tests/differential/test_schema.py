@@ -35,6 +35,7 @@ Facts = dict[str, Any]
 ADDED_FIELDS = {
     "mvccpb.KeyValue": {1000}, "etcdserverpb.RangeRequest": {1000, 1001},
     "etcdserverpb.RangeResponse": {1000}, "etcdserverpb.WatchCreateRequest": {1000},
+    "etcdserverpb.StatusRequest": {1000}, "etcdserverpb.StatusResponse": {1000, 1001},
 }
 """kvnode's own fields. etcd and its clients skip them."""
 

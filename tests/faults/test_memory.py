@@ -23,7 +23,7 @@ from kvnode.proto import rpc_pb2 as pb
 from tests.faults import crowd
 from tests.faults.crowd import ETCD_PORT, NATIVE_PORT
 from tests.faults.zmtp import COMMAND, GREETING, MORE, Raw, frame
-from tests.oracle.requests import Put, Range, Txn
+from tests.oracle.requests import Put, PutBatch, Range, Txn
 from tests.support import users
 from tests.support.authority import Authority
 from tests.support.binding import Binding
@@ -149,13 +149,13 @@ def overloaded(node: Node) -> Iterator[None]:
         writer.hello()
         node.signal_processes(signal.SIGSTOP, "consensus")
         try:
-            put = Put(b"k", bytes(MIB)).encode()
-            writer.request(*((n, Kind.PUT, 0, put) for n in range(9)), (9, Kind.PUT, 0, b""))
-            assert writer.answer(9).code == Code.EMPTY_KEY
+            batch = PutBatch((Put(b"k", bytes(MIB)),) * 9).encode()
+            writer.request((0, Kind.PUT, 0, b""), (1, Kind.PUT_BATCH, 0, batch))
+            assert writer.answer(0).code == Code.EMPTY_KEY      # both were taken in one turn
             yield
         finally:
             node.signal_processes(signal.SIGCONT, "consensus")
-        assert writer.answer(8).code == Code.OK
+        assert writer.answer(1).code == Code.OK
 
 
 def send_and_close(node: Node, data: bytes) -> None:

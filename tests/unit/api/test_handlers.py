@@ -82,6 +82,9 @@ class FakeNode:
         header.CopyFrom(HEADER)
         return header
 
+    def history_start(self) -> tuple[int, int]:
+        return 1, 0
+
     def facts(self) -> Facts:
         return self.seen
 

@@ -126,7 +126,7 @@ def test_history_and_export_need_no_cluster(
     assert f"begins after revision {first - 1}" in printed
     assert f"ends at revision {fourth}" in printed
     export = "export", NO_CLUSTER, "--prefix=/shop/", "--format=yaml"
-    assert "a: '1'\nold: in the snapshot\n" in kvnode(*export, "--at", at(1.5)).replace('"', "'")
+    assert "a: 1\nold: in the snapshot\n" in kvnode(*export, "--at", at(1.5))
     assert f"3 exported; revision {fourth}" in kvnode(*export)
     assert "it ends at" in kvnode(*export, "--at", at(5), status=1)
     assert "no backup holds" in kvnode(*export, "--at", first - 2, status=1)

@@ -11,7 +11,7 @@ from google.protobuf.message import Message
 from kvnode.api.service import RPCS
 from kvnode.base.codes import REQUESTS, Kind
 from kvnode.base.errors import DecodeError
-from kvnode.client.results import RESULTS, RangePart, Result, TxnResult
+from kvnode.client.results import RESULTS, RangePart, RangeResult, Result, TxnResult
 from kvnode.proto import kvnodepb_pb2, rpc_pb2
 from tests.support.random_protobuf import damage, fill
 
@@ -61,6 +61,9 @@ def test_fields(result: type[Result], message: type[Message]) -> None:
         fill(rng, one)
         if result is TxnResult:
             drop_unset(one)
+        if result is RangeResult:       # keys of one revision would share their stamp
+            for revision, kv in enumerate(one.kvs):
+                kv.mod_revision = revision
         expect(result.decode(one.SerializeToString()), one)
 
 

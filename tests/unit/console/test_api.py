@@ -163,7 +163,7 @@ def test_history_diff_rollback_and_export(console: Console, store: Client) -> No
             {"action": "changed", "path": "h/a"}, {"action": "added", "path": "h/ab"},
             {"action": "deleted", "path": "h/b"}]
     exported = console.try_get("export", path="h/", format="json", revision=first)
-    assert json.loads(exported.body) == {"a": "1", "b": "1"}
+    assert json.loads(exported.body) == {"a": 1, "b": 1}
 
     preview = console.get("rollback_preview", path="h/", to=first)
     assert preview.items() >= {"added": 1, "changed": 1, "deleted": 1, "revision": last}.items()

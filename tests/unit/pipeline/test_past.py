@@ -16,7 +16,7 @@ import pytest
 import kvnode
 from kvnode import Code, RequestError, Stamp, pipeline
 from kvnode.base import limits
-from kvnode.base.times import format_iso, format_time
+from kvnode.base.times import format_iso, format_time, from_ms
 from kvnode.client.results import WatchResult
 from kvnode.client.watch import AsyncWatch
 from kvnode.pipeline import stamps
@@ -149,6 +149,17 @@ def test_who_changed_it_when_and_why(
 
 
 @on_kvnode
+def test_status_shows_where_the_history_begins(store: StoreUnderTest) -> None:
+    _, oldest, _ = (write(store.client, "/s/a", value) for value in "123")
+    revision = store.revision - 1
+    store.client.compact(revision, physical=True)
+    assert from_ms(store.client.status(history=True).oldest_time_ms) == oldest
+    assert store.client.status().oldest_revision == 0
+    rounded_up = format_time(oldest + timedelta(milliseconds=999))
+    assert f"since revision {revision}, {rounded_up}\n" in store.run("status")
+
+
+@on_kvnode
 def test_commands_take_a_time(store: StoreUnderTest) -> None:
     first, second, third = (format_iso(write(store.client, f"/t/{key}", value))
                             for key, value in ("a1", "a2", "b3"))
@@ -156,7 +167,7 @@ def test_commands_take_a_time(store: StoreUnderTest) -> None:
     assert store.run(f"get /t/a --at {first}") == store.run(f"get /t/a --at {last - 2}") == (
         "/t/a\n1\n")
     assert store.run(f"get /t/a --stream --rev {second}") == store.run("get /t/a --at 0s")
-    assert store.run(f"export --prefix /t --at {first} --format yaml").endswith("a: '1'\n")
+    assert store.run(f"export --prefix /t --at {first} --format yaml").endswith("a: 1\n")
     assert "~ /t/a\n+ /t/b\n1 to add" in store.run(f"diff --prefix /t --at {first}", 1)
     write_files(".", {"1.env": "a=1"})
     store.run(f"diff 1.env --prefix /t --prune --at {first}")
