@@ -193,7 +193,8 @@ cdef class Slice:
         r.cached = True
         return r
 
-    cdef size_t select(self, uint32_t *hit, uint8_t flags, size_t head_n, uint64_t *spent) except? 0:
+    cdef size_t select(self, uint32_t *hit, uint8_t flags, size_t head_n,
+                       uint64_t *spent) except? 0:
         """Selects the events of one message, and moves *hit past them. Returns their bytes."""
         cdef size_t size = 0
         cdef Event *e
