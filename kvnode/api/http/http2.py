@@ -21,18 +21,25 @@ from kvnode.base.limits import HTTP_STALL_SECONDS
 class Exchange:
     """The ASGI `receive` and `send` of one request."""
 
-    def __init__(self, call: WebCall) -> None:
+    def __init__(self, call: WebCall, accounts: MemoryAccounts) -> None:
         self.call = call
+        self.holder = Holder(accounts, self.abort)
         self.changed = asyncio.Event()
-        call.on_change = self.changed.set
+        call.on_change = self.on_change
         self.body_delivered = False
         self.head: Message | None = None
         self.started = False
         self.responded = False
 
+    def on_change(self) -> None:
+        self.changed.set()
+        if self.call.gone:
+            # Closing may resume other connections, which must not happen while input is parsed.
+            asyncio.get_running_loop().call_soon(self.holder.close)
+
     def abort(self) -> None:
         self.call.abort()
-        self.changed.set()
+        self.on_change()
 
     async def receive(self) -> Message:
         """Return the next chunk of the body. After the last, wait until the exchange is over."""
@@ -76,10 +83,10 @@ class Exchange:
 async def serve(call: WebCall, app: App, accounts: MemoryAccounts) -> None:
     """Respond to one request. It arrived over TLS, because plain HTTP/2 serves only gRPC."""
     metrics.HTTP_REQUESTS.add()
-    exchange = Exchange(call)
+    exchange = Exchange(call, accounts)
     scope = http_scope("https", call.method, call.target, call.headers, call.name.decode())
     scope["client"] = call.peer
-    scope["holder"] = holder = Holder(accounts, exchange.abort)
+    scope["holder"] = holder = exchange.holder
     holder.author = call.author
     holder.add(request_cost(call.target, call.headers))
     try:
@@ -91,4 +98,5 @@ async def serve(call: WebCall, app: App, accounts: MemoryAccounts) -> None:
             await response(scope, exchange.receive, exchange.send)
     finally:
         holder.close()
+        call.on_change = exchange.changed.set       # a cycle would delay freeing
         call.abort()

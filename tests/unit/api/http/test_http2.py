@@ -121,6 +121,29 @@ def test_without_web_only_grpc_calls_are_served() -> None:
     serve(echo, case)
 
 
+def test_a_reset_closes_the_holder() -> None:
+    """That is how a JSON call learns that its client is gone."""
+    holders = []
+    done = asyncio.Event()
+
+    async def app(scope: Scope, receive: Receive, send: Send) -> None:
+        holders.append(scope["holder"])
+        await done.wait()
+
+    async def case(site: Site) -> None:
+        pair = site.connect()
+        stream = pair.open("/", end=True, content_type="")
+        await site.until(pair, lambda: holders)
+        assert holders[0].evict is not None
+        pair.client.reset_stream(stream)
+        pair.run()
+        await asyncio.sleep(0)
+        assert holders[0].evict is None
+        done.set()
+
+    serve(app, case)
+
+
 def test_head_has_no_body() -> None:
     async def case(site: Site) -> None:
         answer = await site.request(site.connect(), "HEAD", "/")
