@@ -76,8 +76,9 @@ def applier(gateway: Gateway, store: MemStore) -> Applier:
 
 
 @pytest.fixture
-def gateway(tmp_path: Path, store: MemStore) -> Iterator[Gateway]:
-    """Creates the gateway of one of three members, with an in-memory database."""
+def gateway(tmp_path: Path, store: MemStore, request: pytest.FixtureRequest) -> Iterator[Gateway]:
+    """Creates the gateway of one of three members. An indirect parameter is its Config."""
+    config = getattr(request, "param", Config())
     loop = asyncio.new_event_loop()
     counters = memfd_create("counters")
     layout = Layout(str(tmp_path), str(tmp_path), counters)
@@ -87,7 +88,7 @@ def gateway(tmp_path: Path, store: MemStore) -> Iterator[Gateway]:
     listener = socket.create_server(("127.0.0.1", 0))
     url = f"tcp://127.0.0.1:{listener.getsockname()[1]}"
     start = Start(
-        Config(), layout, 1, 9, FOUNDERS, False, 1, 0, told, {url: listener.detach()},
+        config, layout, 1, 9, FOUNDERS, False, 1, 0, told, {url: listener.detach()},
         {}, {}, {}, ["kvnode"],
     )  # fmt: skip
     made = Gateway(start, loop)

@@ -16,7 +16,7 @@ from collections import deque
 from libc.errno cimport EINTR
 from libc.stdint cimport INT64_MAX, int64_t, uint8_t, uint32_t, uint64_t
 
-from kvnode._core.admission.memory_accounts cimport client_of
+from kvnode._core.admission.memory_accounts cimport Holder, client_of
 from kvnode._core.bytes.buf cimport kv_buf, kv_buf_free, kv_buf_init, kv_load_u32, kv_put_bytes
 from kvnode._core.codec.native cimport (
     HEADER_BYTES, ITEM_BYTES, OP_CANCEL, OP_GOODBYE, OP_HELLO, OP_PING, OP_PONG, OP_REQUESTS,
@@ -47,12 +47,17 @@ cdef enum:
 
 
 cdef class Backlog:
-    """The rest of a REQUESTS message, and the messages that have arrived after it."""
+    """The rest of a REQUESTS message, and the messages that have arrived after it.
+
+    It has its own account, like the messages that wait in libzmq. In the connection's account, it
+    would put a client that uses its whole credit over the limit.
+    """
 
     cdef Header header         # its `count` is the number of items left
     cdef bytes items
     cdef size_t at
     cdef object later
+    cdef Holder holder
 
 
 cdef class NativeRequests:
@@ -97,10 +102,14 @@ cdef class NativeRequests:
         """
         cdef NativeConnections t = self.conns
         cdef NativeSocket s
+        cdef int64_t unread
         for c in t.conns:
             if c.used and c.accepted:
                 s = t.socket_of[c.number]
-                if self.should_wait(<int64_t> (c.inflight + c.long_in.n) + s.read - s.delivered):
+                unread = s.read - s.delivered
+                if key_of(c) in self.backlogs:
+                    unread += (<Backlog> self.backlogs[key_of(c)]).holder.size
+                if self.should_wait(<int64_t> (c.inflight + c.long_in.n) + unread):
                     t.send_plain(c, OP_RECEIVING, b"")
 
     def drain(self, uint64_t now_us, int most=4096, int64_t pending_max=INT64_MAX) -> int:
@@ -154,24 +163,29 @@ cdef class NativeRequests:
         cdef Backlog backlog = self.backlogs.pop(key)
         cdef Conn *c = t.find(<uint32_t> key, key >> 32)
         if c == NULL:
-            return 0
+            return backlog.holder.close()
         c.seen_us = t.now_us
-        if c.account.in_bytes > pending_max:
+        if (<NativeSocket> t.socket_of[c.number]).ended:
+            t.drop(c)
+        elif backlog.holder.size > pending_max:
             metrics.CLIENTS_ENDED.add()
             t.disconnect(c)
-            return 0
-        try:
-            self.resume(c, backlog)
-        except Exception as error:
-            connection_errors.report(error)
-            t.disconnect(c)
+        else:
+            try:
+                self.resume(c, backlog)
+            except Exception as error:
+                connection_errors.report(error)
+                t.disconnect(c)
+        if self.backlogs.get(key) is not backlog:
+            backlog.holder.close()
         return 0
 
     cdef int resume(self, Conn *c, Backlog backlog) except -1:
         """Does a share of a backlog that is not listed, and lists what is left."""
         cdef uint64_t until = work_done() + QUEUE_WORK
         cdef bytes message
-        holder = self.conns.holder_of[c.number]
+        cdef Backlog successor
+        cdef Holder holder = backlog.holder
         if backlog.items is not None:
             if not self.take_items(
                     c, &backlog.header, backlog.items, len(backlog.items), &backlog.at):
@@ -183,7 +197,9 @@ cdef class NativeRequests:
             count_work(WORK_REQUEST)
             self.on_message(c, message, len(message))
             if key_of(c) in self.backlogs:       # this message has a rest too
-                (<Backlog> self.backlogs[key_of(c)]).later = backlog.later
+                successor = self.backlogs[key_of(c)]
+                successor.later = backlog.later
+                successor.holder.add(holder.size)
                 return 0
         if c.used and (backlog.items is not None or backlog.later):
             self.backlogs[key_of(c)] = backlog
@@ -191,9 +207,10 @@ cdef class NativeRequests:
 
     cdef int postpone(self, Conn *c, bytes message) except -1:
         """Adds a message to the connection's backlog."""
-        (<Backlog> self.backlogs[key_of(c)]).later.append(message)
-        self.conns.holder_of[c.number].add(MESSAGE_BYTES + len(message))
-        if c.account.in_bytes > 3 * self.conns.accounts.one_max:     # far beyond its credit
+        cdef Backlog backlog = self.backlogs[key_of(c)]
+        backlog.later.append(message)
+        backlog.holder.add(MESSAGE_BYTES + len(message))
+        if backlog.holder.size > 3 * self.conns.accounts.one_max:    # far beyond its credit
             self.conns.fail(c, CODE_TOO_MANY_REQUESTS, b"credit exceeded")
         return 0
 
@@ -303,8 +320,9 @@ cdef class NativeRequests:
             return 0
         cdef Backlog backlog = Backlog()
         backlog.header, backlog.items, backlog.later = rest, p[at:n], deque()
+        backlog.holder = Holder(t.accounts, t.socket_of[c.number].end)
+        backlog.holder.add(n - at)
         self.backlogs[key_of(c)] = backlog
-        t.holder_of[c.number].add(n - at)
         return 0
 
     cdef bint take_items(self, Conn *c, Header *h, const uint8_t *p, size_t n,

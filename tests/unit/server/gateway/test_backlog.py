@@ -1,0 +1,111 @@
+"""A native message that takes more than a share of a turn, and the messages that follow it."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+import pytest
+
+from kvnode._core.shared.counters import CONSENSUS_LIVENESS
+from kvnode.base.clock import monotonic_us
+from kvnode.base.codes import Code, Kind
+from kvnode.base.config import Config
+from kvnode.base.limits import MIB
+from kvnode.proto import kvnodepb_pb2 as kvnodepb
+from kvnode.proto import rpc_pb2 as rpcpb
+from kvnode.server.gateway.gateway import Gateway
+from tests.support.binding import HELLO, HELLO_OK, RECEIVING, Binding, put
+from tests.support.gateway import Applier, applier, gateway, store
+
+__all__ = ["applier", "gateway", "store"]   # fixtures
+pytestmark = pytest.mark.parametrize(
+    "gateway", [Config(max_client_bytes=8 * MIB)], indirect=True, ids=["8 MiB of credit"])
+
+Item = tuple[int, int, int, bytes]
+
+
+@pytest.fixture
+def client(gateway: Gateway, applier: Applier) -> Iterator[Binding]:
+    binding = Binding(*gateway.start.listeners)
+    binding.send(HELLO, kvnodepb.Hello(version_min=1, version_max=1).SerializeToString())
+    assert gateway.native.socket.poll(20_000)
+    gateway.native.on_socket()
+    assert binding.receive()[0] == HELLO_OK
+    yield binding
+    binding.close()
+
+
+def puts(ids: range) -> list[Item]:
+    """Two of these puts are a share."""
+    return [(number, Kind.PUT, 0, put(b"k", bytes(MIB))) for number in ids]
+
+
+def send(gateway: Gateway, client: Binding, *items: Item) -> None:
+    """Sends a message. The gateway does one share of the backlog, and then reads the message."""
+    client.request(*items)
+    assert gateway.native.socket.poll(20_000)
+    gateway.native.messages.drain(monotonic_us())
+
+
+def finish(gateway: Gateway, applier: Applier) -> None:
+    while gateway.native.messages.drain(monotonic_us()):
+        applier.turn()
+
+
+def test_requests_keep_their_order(gateway: Gateway, applier: Applier, client: Binding) -> None:
+    send(gateway, client, *puts(range(7)))
+    applier.turn()
+    assert applier.machine.revision == 3
+    send(gateway, client, *puts(range(7, 10)))
+    applier.turn()
+    send(gateway, client, *puts(range(10, 11)))
+    finish(gateway, applier)
+    responses = [rpcpb.PutResponse.FromString(client.answer(n).body) for n in range(11)]
+    assert [response.header.revision for response in responses] == list(range(2, 13))
+    assert gateway.accounts.in_bytes < MIB
+
+
+def test_a_client_may_use_its_credit(gateway: Gateway, applier: Applier, client: Binding) -> None:
+    send(gateway, client, *puts(range(7)), (100, Kind.STATUS, 0, b""))
+    applier.turn()
+    assert client.answer(1).code == Code.OK
+    send(gateway, client, *puts(range(7, 9)))
+    applier.turn()
+    assert client.answer(3).code == Code.OK
+    send(gateway, client, *puts(range(9, 11)))
+    finish(gateway, applier)
+    assert gateway.native.conns.connections == 1
+    assert client.answer(100).code == client.answer(10).code == Code.OK
+
+
+def test_a_backlog_is_bounded(gateway: Gateway, applier: Applier, client: Binding) -> None:
+    send(gateway, client, *puts(range(7)))
+    assert gateway.accounts.in_bytes > 5 * MIB
+    send(gateway, client, *puts(range(7, 27)))
+    assert client.error() == (Code.TOO_MANY_REQUESTS, b"credit exceeded")
+    finish(gateway, applier)
+    assert applier.machine.revision == 5 and gateway.accounts.in_bytes < MIB
+
+
+def test_an_evicted_backlog_is_dropped(gateway: Gateway, applier: Applier, client: Binding) -> None:
+    send(gateway, client, *puts(range(7)))
+    applier.turn()
+    largest = max(gateway.accounts.holders, key=lambda holder: holder.size)
+    assert largest.evict is not None
+    largest.evict()
+    finish(gateway, applier)
+    assert applier.machine.revision == 3 and gateway.accounts.in_bytes < MIB
+
+
+def test_a_client_is_told_not_to_resend_its_backlog(
+    gateway: Gateway, applier: Applier, client: Binding
+) -> None:
+    send(gateway, client, *puts(range(3)))
+    applier.turn()
+    assert client.answer(1).code == Code.OK
+    gateway.cluster.reported_leader = 1
+    gateway.counters.set(CONSENSUS_LIVENESS, 2 * monotonic_us())
+    gateway.native.sockets.recount()
+    gateway.native.messages.reassure_writers()
+    finish(gateway, applier)
+    assert client.receive()[0] == RECEIVING
