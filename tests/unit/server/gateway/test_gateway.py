@@ -12,6 +12,8 @@ import pytest
 from kvnode._core.shared.counters import QUARANTINE, READING
 from kvnode.base.clock import monotonic_us
 from kvnode.base.codes import STATUS, USER_NODE, Code, Grpc, Kind
+from kvnode.base.config import Config
+from kvnode.base.limits import MIB
 from kvnode.client.messages import put_batch
 from kvnode.proto import kvnodepb_pb2 as kvnodepb
 from kvnode.proto import rpc_pb2 as rpcpb
@@ -76,6 +78,31 @@ def test_quarantine_ends_calls_in_progress(gateway: Gateway, applier: Applier) -
     # The result of the pending proposal arrives after its caller has gone.
     quarantine(gateway, on=False)
     applier.turn()
+
+
+@pytest.mark.parametrize("gateway", [Config(max_client_bytes=6 * MIB)], indirect=True)
+def test_a_json_read_is_limited_but_not_an_executed_write(
+    gateway: Gateway, applier: Applier
+) -> None:
+    def call(method: str, body: bytes) -> Call:
+        made = Call(gateway, f"/etcdserverpb.KV/{method}", body)
+        for _ in range(100):
+            applier.turn()
+        return made
+
+    def read_below(end: bytes) -> Call:
+        txn = rpcpb.TxnRequest(success=[{"request_range": {"key": b"0", "range_end": end}}])
+        return call("Txn", txn.SerializeToString())
+
+    for n in range(9):
+        call("Put", put(b"%d" % n, bytes(MIB)))
+    assert len(read_below(b"5").messages[0]) > 5 * MIB
+    refused = read_below(b"9")
+    assert refused.ended and refused.ended[0] == Grpc.RESOURCE_EXHAUSTED and not refused.messages
+    assert not gateway.reads.long_reads
+    delete = rpcpb.DeleteRangeRequest(key=b"0", range_end=b"9", prev_kv=True)
+    assert call("DeleteRange", delete.SerializeToString()).ended == (0, "")
+    assert gateway.accounts.in_bytes == gateway.accounts.out_bytes == 0
 
 
 def test_ports_open_during_quarantine_and_accept_writes_after_it(
