@@ -17,7 +17,7 @@ payload's type. G is a gateway, C consensus and A the applier.
     DEFRAG          G->A   Defrag
     DEFRAGGED       A->G   Defragged
     FETCH           A->C   Fetch
-    FETCHED         C->A   as many of those entries as fit into one frame (`split_entries`)
+    FETCHED         C->A   as many of those entries as fit into one frame (encoded as in Feed)
 
     LEASES          A->C   LeaseChanges. Sent before the results.
     KEEP_ALIVE      G->C   LeaseQuery
@@ -323,20 +323,3 @@ class StateHashes(NamedTuple):
             raise DecodeError(f"StateHashes can't be {len(data)} bytes long")
         numbers = memoryview(data).cast("Q").tolist()
         return cls(numbers[1:at], dict(zip(numbers[at::2], numbers[at + 1 :: 2], strict=True)))
-
-
-def split_entries(payload: bytes) -> list[tuple[int, int, memoryview]]:
-    """Returns (index, term, encoded entry with its header) for each entry. Errors: DecodeError."""
-    out = []
-    view = memoryview(payload)
-    at, end = 0, len(payload)
-    while at < end:
-        if end - at < ENTRY.size:
-            raise DecodeError("a frame ends inside an entry's header")
-        index, term, _, size = ENTRY.unpack_from(view, at)
-        stop = at + ENTRY.size + size
-        if stop > end:
-            raise DecodeError("a frame ends inside an entry's data")
-        out.append((index, term, view[at:stop]))
-        at = stop
-    return out

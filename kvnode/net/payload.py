@@ -20,26 +20,27 @@ class Payload:
     remaining bytes. For example, "QI*" encodes (1, 2, b"a") as `0100000000000000 02000000 61`.
     """
 
-    _numbers: ClassVar[Struct]
+    numbers: ClassVar[Struct]
+    """Code that runs for every request uses this directly, which saves creating an object."""
     _has_rest: ClassVar[bool]
 
     def __init_subclass__(cls, layout: str) -> None:
-        cls._numbers = Struct("<" + layout.removesuffix("*"))
+        cls.numbers = Struct("<" + layout.removesuffix("*"))
         cls._has_rest = layout.endswith("*")
         dataclass(cls)
 
     def encode(self) -> bytes:
         values = list(vars(self).values())
         rest = values.pop() if self._has_rest else b""
-        return self._numbers.pack(*values) + rest
+        return self.numbers.pack(*values) + rest
 
     @classmethod
     def decode(cls, data: bytes | memoryview) -> Self:
         """The remaining bytes are a slice of `data`. Errors: DecodeError."""
-        size = cls._numbers.size
+        size = cls.numbers.size
         if len(data) < size or (len(data) > size and not cls._has_rest):
             raise DecodeError(f"{cls.__name__} can't be {len(data)} bytes long")
-        values = cls._numbers.unpack_from(data)
+        values = cls.numbers.unpack_from(data)
         if cls._has_rest:
             values += (data[size:],)
         payload = cls(*values)

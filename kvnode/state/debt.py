@@ -15,7 +15,7 @@ from dataclasses import dataclass
 PAYBACK = 2     # one part keeps up with the writes, and the other shrinks the backlog
 
 
-@dataclass
+@dataclass(eq=False, repr=False)
 class Debt:
     """The work that writes owe to one job. It is negative if the job has worked ahead."""
 

@@ -64,6 +64,8 @@ HANG_SECONDS = 20.0
 SPACE_SECONDS = 0.1         # between two looks at the free space, or SPACE_BYTES of entries
 SPACE_BYTES = MIB
 FULL_PART = 8               # the disk is full if less than this part of its reserve is free
+_NEVER = -math.inf
+_NO_SHORTAGE = Shortage.NONE
 
 
 @dataclass(frozen=True)
@@ -223,7 +225,7 @@ class Flusher:
         self._due_at: float | None = None       # None while the active table is empty
         self._committed_at = self._started_at = self._retry_at = self._space_at = 0.0
         self._progress_at = 0.0                 # of the running flush
-        self._postponed_until = -math.inf
+        self._postponed_until = _NEVER
         self._free_at_failure = 0
         self._empty_bytes = store.tables[0].used_bytes
         self._fitting_bytes = self.table_bytes
@@ -244,7 +246,7 @@ class Flusher:
 
     def request(self, then: Callable[[], None]) -> None:
         """Flushes all that has been committed so far. A later poll() calls `then`."""
-        self._requests.append((self._flushes + self._unflushed(), then))
+        self._requests.append((self._flushes + self.unflushed_tables(), then))
 
     def must_wait(self) -> bool:
         """Returns whether writes must wait for a flush."""
@@ -259,7 +261,10 @@ class Flusher:
     def drain(self) -> None:
         """Makes writes wait until all tables are flushed, because one needs more room."""
         self._draining = True
-        self.request(partial(setattr, self, "_draining", False))
+        self.request(self._on_drained)
+
+    def _on_drained(self) -> None:
+        self._draining = False
 
     def postpone(self, error: DiskFullError) -> None:
         """Makes writes wait for a while, because one fits neither the tables nor the disk."""
@@ -278,7 +283,7 @@ class Flusher:
         self._room.check(waiting_bytes)
         if self.is_blocked():
             return Shortage.ALL if self.must_wait() else Shortage.SOME
-        return Shortage.SOME if self._room.is_short else Shortage.NONE
+        return Shortage.SOME if self._room.is_short else _NO_SHORTAGE
 
     def poll(self) -> bool:
         """Starts a flush that is due. Returns whether one has ended well.
@@ -299,7 +304,7 @@ class Flusher:
 
     def flush_now(self) -> None:
         """Flushes all tables. Blocking. Errors: DiskError, such as DiskFullError."""
-        while self._unflushed():
+        while self.unflushed_tables():
             if not self.running:
                 self._start()
             self.thread.wait_outcome()
@@ -316,7 +321,8 @@ class Flusher:
         """Waits for a running flush, and stops the thread."""
         self.thread.close()
 
-    def _unflushed(self) -> int:
+    def unflushed_tables(self) -> int:
+        """Returns the number of tables that have changes."""
         return sum(table.has_changes for table in self.store.tables)
 
     def _active_is_full(self) -> bool:
@@ -341,7 +347,7 @@ class Flusher:
         self._fitting_bytes = self._empty_bytes + fitting
 
     def _is_postponed(self) -> bool:
-        return self.clock() < self._postponed_until
+        return self._postponed_until != _NEVER and self.clock() < self._postponed_until
 
     def _is_due(self) -> bool:
         if len(self.store.tables) > 1:

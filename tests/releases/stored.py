@@ -75,7 +75,7 @@ def numbers() -> Iterator[str]:
         if payload.__module__ == peer_frames.__name__ or payload in (
                 frames.ChangeMember, frames.MemberChanged, frames.LeaseQuery, frames.LeaseAnswer):
             fields = " ".join(payload.__annotations__)
-            yield f"{payload.__name__} = {payload._numbers.format} {fields}"
+            yield f"{payload.__name__} = {payload.numbers.format} {fields}"
     for module in auth_pb2, kv_pb2, rpc_pb2, kvnodepb_pb2:
         for message in module.DESCRIPTOR.message_types_by_name.values():
             yield from _fields(message)

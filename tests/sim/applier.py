@@ -16,11 +16,12 @@ from kvnode._core.state.machine import Machine
 from kvnode._core.storage.store import Store
 from kvnode.base import failpoint
 from kvnode.base.ids import Index, Term
-from kvnode.net.frames import ENTRY, split_entries
+from kvnode.net.frames import ENTRY
 from kvnode.net.link import GONE, Message, Peer
 from kvnode.raft.types import Entry
 from kvnode.server.applier import quarantine
 from kvnode.server.applier.applier import Applier
+from kvnode.server.applier.pending import split_entries
 from kvnode.server.process import EXIT_AGAIN
 from kvnode.storage.files import DiskFullError
 from kvnode.storage.quarantine import QuarantineFile

@@ -72,7 +72,7 @@ def count(sim: Calm, member: Member, request: Put | Range) -> tuple[int, Counter
 
 
 @pytest.mark.parametrize(("sent", "on_leader", "frames", "calls_max"), [
-    (PUT, True, 9, 219), (PUT, False, 11, 239), (READ, True, 4, 58), (READ, False, 4, 59),
+    (PUT, True, 9, 83), (PUT, False, 11, 102), (READ, True, 4, 50), (READ, False, 4, 51),
 ], ids=["put", "put on a follower", "read", "read on a follower"])
 def test_the_work_of_one_request(
     sent: Put | Range, on_leader: bool, frames: int, calls_max: int

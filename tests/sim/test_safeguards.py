@@ -19,6 +19,7 @@ from kvnode.server.consensus.liveness import SLOW_DISK_SECONDS
 from kvnode.server.consensus.membership import MemberRequest
 from kvnode.server.gateway.services import lease_ttl_min
 from tests.oracle.requests import LeaseGrant, Put
+from tests.sim import databases
 from tests.sim.calm import calm
 from tests.sim.member import Member
 from tests.sim.watchers import SPECS
@@ -92,7 +93,11 @@ def test_a_frozen_applier_costs_the_leadership(waits_for_disk: bool) -> None:
         sim.until(lambda: not serves_clients(sim.first), 1)
 
 
-def test_polling_a_hung_flush_is_no_progress() -> None:
+def test_polling_a_hung_flush_is_no_progress(monkeypatch: pytest.MonkeyPatch) -> None:
+    class Patchable(databases.Flusher):
+        """Compiled code obeys the patches of a subclass."""
+
+    monkeypatch.setattr(databases, "Flusher", Patchable)
     with calm() as sim:
         block_applier(sim.first, is_busy=True)
         sim.first.applier.thaw()

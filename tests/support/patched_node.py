@@ -61,16 +61,19 @@ def apply_bug(text: str) -> None:
 
 
 def busy_file(path: str) -> None:
-    from kvnode.server.applier.applier import Applier
+    from kvnode.server.applier import applier
+    from kvnode.server.loop import Loop
 
-    keep = Applier.turn
-
-    def turn(self: Applier) -> None:
+    def compute() -> None:
         while os.path.exists(path):
             pass
-        keep(self)
 
-    Applier.turn = turn     # type: ignore[method-assign]
+    def busy_loop() -> Loop:
+        loop = Loop()
+        loop.at_end(compute)
+        return loop
+
+    applier.Loop = busy_loop    # type: ignore[attr-defined,assignment]
 
 
 def connection_bug(text: str) -> None:
@@ -159,9 +162,9 @@ def migration(text: str) -> None:
 
 
 def no_rehearsal(_: str) -> None:
-    from kvnode.server.applier.open_state import OpenState
+    from kvnode.server.applier import open_state
 
-    OpenState.rehearse = lambda self, format: ""    # type: ignore[method-assign]
+    open_state.rehearse = lambda store, migrations: None    # type: ignore[attr-defined]
 
 
 def no_window(_: str) -> None:

@@ -83,6 +83,7 @@ BATCH_BYTES_MAX = 8 * MIB
 BATCH_PART = 16             # of the memory for tables, so that a batch normally fits
 SPACE_POLL_SECONDS = 0.2
 ALL_GATEWAYS = (1 << 64) - 1
+_FEED, _RESULTS = Frame.FEED, Frame.RESULTS     # looking them up is slow
 
 
 class Applier:
@@ -142,7 +143,7 @@ class Applier:
     def on_consensus(self, kind: int, payload: bytes) -> None:
         """Handles a frame from consensus."""
         machine = self.state.machine
-        if kind == Frame.FEED:
+        if kind == _FEED:
             self.pending.feed(payload, machine.applied_index)
             if armed:
                 hit("fed")
@@ -224,7 +225,7 @@ class Applier:
         if self.rehearsal:
             self.rehearse(self.rehearsal)
         if self.pending.due:
-            if self.waits_for_flush() or self.defrag.goes_first():
+            if self.waits_for_flush() or (self.defrag.builder and self.defrag.goes_first()):
                 self.loop.turn_within(0.002)
             elif not self.freeing.goes_first():
                 self.apply()
@@ -232,7 +233,8 @@ class Applier:
 
     def waits_for_flush(self) -> bool:
         """Returns whether the memtables are full, and counts how long they stay so."""
-        waits = self.opened.flusher.must_wait()
+        flusher = self.opened.flusher
+        waits = flusher.must_wait()
         if waits or self.stalled_us:
             now_us = self.loop.clock_us()
             if self.stalled_us:
@@ -256,7 +258,6 @@ class Applier:
             return
         busy_us = self.loop.clock_us() - started_us
         count_applied(busy_us * 1000)
-        self.freeing.charge_time(busy_us)
         if armed:
             hit("committed")
         self.send_lease_changes()
@@ -268,10 +269,11 @@ class Applier:
             if peer := self.gateways.get(incarnation):
                 notified |= self.gateway_bits[peer]
                 if not (armed and hit("result")):
-                    self.server.send(peer, Frame.RESULTS, payload)
+                    self.server.send(peer, _RESULTS, payload)
         if armed:
             hit("results")
         self.wake_gateways(self.counters.get(WAITING) & ~notified)
+        self.freeing.charge_time(busy_us)
         self.after_commit(size)
         if self.pending.due:
             self.loop.turn_within(0)
@@ -292,7 +294,8 @@ class Applier:
             self.loop.want_idle()
         if size < SMALL_BYTES:
             self.freeing.small_write_at = self.loop.now
-        self.defrag.charge(size)
+        if self.defrag.builder:
+            self.defrag.charge(size)
         self.unreported_bytes += size
         if self.unreported_bytes > REPORT_BYTES:
             self.send_applied()
@@ -399,7 +402,7 @@ class Applier:
     def use_generation(self) -> None:
         """Watches the current generation's flushes and publishes its position."""
         self.flush_fd: int = self.opened.flusher.fileno()
-        self.loop.add(self.flush_fd, self.poll_flush)
+        self.loop.add(self.flush_fd, lambda: self.poll_flush())     # it is cpdef
         self.counters.set(APPLIED, self.state.machine.applied_index)
         self.counters.set(GENERATION, self.opened.generation)
         self.publish_quota()

@@ -11,6 +11,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from dataclasses import dataclass
+from functools import partial
 
 from kvnode.net.link import GONE, Endpoint, Peer
 from kvnode.server.loop import Loop
@@ -36,7 +37,7 @@ class ConsensusLink:
             return
         endpoint, _ = self.connection
         self.on_connect()
-        self.loop.add_source(endpoint, lambda: self._receive(endpoint))
+        self.loop.add_source(endpoint, partial(self._receive, endpoint))
 
     def send(self, kind: int, *parts: bytes) -> None:
         """Sends a frame, or drops it if consensus is down."""

@@ -27,10 +27,11 @@ from kvnode.base.codes import Code
 from kvnode.base.errors import DiskError
 from kvnode.base.failpoint import hit
 from kvnode.base.limits import MIB
-from kvnode.net.frames import Fetch, Frame, split_entries
+from kvnode.net.frames import Fetch, Frame
 from kvnode.server.applier.consensus_link import ConsensusLink
 from kvnode.server.applier.freeing import RECORDS
 from kvnode.server.applier.open_state import MustWaitError, OpenState
+from kvnode.server.applier.pending import split_entries
 from kvnode.server.loop import Loop
 from kvnode.state.debt import Debt
 from kvnode.storage.files import DiskFullError
@@ -76,14 +77,12 @@ class Defragmenter:
     reclaim_at: float = 0.0
 
     def charge(self, log_bytes: int) -> None:
-        """Records that entries were applied, which a running build has to apply too."""
-        if self.builder is not None:
-            self.debt.charge(log_bytes)
+        """Records that entries were applied, which the running build has to apply too."""
+        self.debt.charge(log_bytes)
 
     def goes_first(self) -> bool:
-        """Returns whether writes must wait for the build."""
-        if self.builder is None:
-            return False
+        """Returns whether writes must wait for the running build."""
+        assert self.builder is not None
         if self.new is None:
             least = int((self.loop.now - self.copied_at) * COPY_BYTES_PER_SECOND_MIN)
             paid = max(self.builder.copied_bytes() - self.copied_bytes, least)

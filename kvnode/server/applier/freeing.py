@@ -55,7 +55,7 @@ class LongReads:
         return 0 if self.loop.now > self.until else lowest
 
 
-@dataclass
+@dataclass(eq=False, repr=False)
 class Freeing:
     """Calls `on_done` after the last slice, so that a physical compaction gets its response."""
 

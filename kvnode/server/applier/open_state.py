@@ -133,7 +133,7 @@ class OpenState:
         except DiskError:
             if not store.full:
                 raise
-            if any(table.has_changes for table in store.tables):
+            if flusher.unflushed_tables():
                 self.load()
                 flusher.drain()
                 raise MustWaitError from None

@@ -12,11 +12,11 @@ Invariants, all asserted:
 
 from __future__ import annotations
 
-from itertools import islice
-
-from kvnode.net.frames import Feed, split_entries
+from kvnode.base.errors import DecodeError
+from kvnode.net.frames import ENTRY, Feed
 
 Entry = tuple[int, int, memoryview]
+_FEED_HEAD = Feed.numbers
 
 
 class Pending:
@@ -32,18 +32,20 @@ class Pending:
 
     def feed(self, payload: bytes, applied: int) -> None:
         """Accepts a FEED frame. `applied` is the database's applied index."""
-        feed = Feed.decode(memoryview(payload))
-        if entries := split_entries(feed.entries):
+        commit_index, commit_term = _FEED_HEAD.unpack_from(payload)
+        size = len(payload) - _FEED_HEAD.size
+        if size:
+            entries = split_entries(payload, _FEED_HEAD.size)
             first = entries[0][0]
             last = self.entries[-1][0] if self.entries else applied
             assert first > applied, f"H2: entry {first} replaces applied {applied}"
             assert first <= last + 1, f"H1: entry {first} leaves a gap after {last}"
-            self.bytes += len(feed.entries)
+            self.bytes += size
             if first <= last:
                 self.bytes -= _size(self.entries[first - applied - 1 :])
             self.entries[first - applied - 1 :] = entries
-        if feed.commit_index:
-            self.commit_index, self.commit_term = feed.commit_index, feed.commit_term
+        if commit_index:
+            self.commit_index, self.commit_term = commit_index, commit_term
 
     @property
     def due(self) -> bool:
@@ -53,7 +55,9 @@ class Pending:
     def take(self, bytes_max: int, count_max: int | None = None) -> tuple[list[Entry], int]:
         """Removes and returns committed entries and their size. The first may exceed the limit."""
         count = size = 0
-        for index, term, data in islice(self.entries, count_max):
+        for index, term, data in self.entries:
+            if count == count_max:
+                break
             if index > self.commit_index or (count and size + len(data) > bytes_max):
                 break
             assert index < self.commit_index or term == self.commit_term, "H3: wrong commit term"
@@ -68,6 +72,23 @@ class Pending:
         """Undoes the last `take`."""
         self.entries[:0] = batch
         self.bytes += _size(batch)
+
+
+def split_entries(payload: bytes, start: int = 0) -> list[Entry]:
+    """Returns the entries from the offset `start` on, with their headers. Errors: DecodeError."""
+    out = []
+    view = memoryview(payload)
+    at, end = start, len(payload)
+    while at < end:
+        if end - at < ENTRY.size:
+            raise DecodeError("a frame ends inside an entry's header")
+        index, term, _, size = ENTRY.unpack_from(payload, at)
+        stop = at + ENTRY.size + size
+        if stop > end:
+            raise DecodeError("a frame ends inside an entry's data")
+        out.append((index, term, view[at:stop]))
+        at = stop
+    return out
 
 
 def _size(entries: list[Entry]) -> int:

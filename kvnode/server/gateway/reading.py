@@ -23,6 +23,9 @@ from kvnode.server.gateway.database_view import DatabaseView
 from kvnode.server.gateway.links import ReconnectingLink
 from kvnode.server.gateway.turns import Turns
 
+_READ_INDEX = Frame.READ_INDEX
+_encode_request, _decode_reply = ReadIndex.numbers.pack, ReadIndexOk.numbers.unpack
+
 
 @dataclass
 class Reading:
@@ -66,8 +69,8 @@ class Reading:
             if self.index is None:
                 if not self.requested:      # also after consensus has restarted
                     self.request_number += 1
-                    request = ReadIndex(self.request_number).encode()
-                    self.requested = self.consensus.send(Frame.READ_INDEX, request)
+                    request = _encode_request(self.request_number)
+                    self.requested = self.consensus.send(_READ_INDEX, request)
                 return
             reader = self.view.snapshot()
             if reader.applied_index < self.index:
@@ -79,10 +82,10 @@ class Reading:
 
     def on_read_index(self, payload: bytes) -> None:
         """Handle a READ_INDEX_OK frame from consensus."""
-        reply = ReadIndexOk.decode(payload)
-        if reply.number == self.request_number and self.requested:
+        number, index = _decode_reply(payload)
+        if number == self.request_number and self.requested:
             self.requested = False
-            self.index = reply.index
+            self.index = index
 
     def refuse_all(self, code: Code) -> None:
         """Fail all reads, including those that have been served in part."""

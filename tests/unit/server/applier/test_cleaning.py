@@ -202,8 +202,10 @@ def test_freeing_continues_after_a_full_disk(busy: Busy) -> None:
     busy.write(puts())
     busy.compact()
     busy.loop.now += 60     # recent writes would throttle it
-    with patch.object(busy.applier.state, "free", side_effect=DiskFullError("full")):
-        assert busy.applier.freeing.on_idle()
+    state, machine = busy.applier.state, busy.machine
+    state.machine = Mock(free_some=Mock(side_effect=DiskFullError("full")))
+    assert busy.applier.freeing.on_idle()
+    state.machine = machine
     assert busy.machine.freed_revision < busy.machine.revision
     while busy.applier.freeing.on_idle():
         pass

@@ -12,9 +12,9 @@ from types import SimpleNamespace
 import pytest
 
 from kvnode.base.limits import QUEUE_BYTES
-from kvnode.net.frames import Feed, Frame, split_entries
+from kvnode.net.frames import Feed, Frame
 from kvnode.raft.types import Entry
-from kvnode.server.applier.pending import Pending
+from kvnode.server.applier.pending import Pending, split_entries
 from kvnode.server.consensus.applier_link import ApplierLink
 
 

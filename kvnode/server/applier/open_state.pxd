@@ -1,0 +1,16 @@
+"""C types for open_state.py."""
+
+cimport cython
+
+from kvnode.state.debt cimport Debt
+from kvnode.storage.flusher cimport Flusher
+
+cdef object ENTRY_CONFIGURATION, _TYPE_OFFSET
+
+cdef class OpenState:
+    cdef public Debt freeing_debt
+    cdef public object opened, load_machine, entries_max, members, machine
+    cdef object _divided_until
+
+    @cython.locals(flusher=Flusher)
+    cpdef write(self, transaction, log_bytes=*, batch=*)
