@@ -55,6 +55,19 @@ class Location(NamedTuple):
         follow = 0 if _is_proc(self.folder) else os.O_NOFOLLOW
         return os.open(self.name, flags | follow, mode, dir_fd=self.folder)
 
+    def open_special(self) -> int:
+        """Opens a device or a pipe for writing. Errors: OSError, also for another user's pipe."""
+        def check(status: os.stat_result) -> None:
+            is_device = stat.S_ISCHR(status.st_mode) or stat.S_ISBLK(status.st_mode)
+            if not (is_device or _is_trusted(status) or _is_proc(self.folder)):
+                raise PermissionError(errno.EACCES, f"it belongs to another user (id "
+                                      f"{status.st_uid}), and is not a regular file", self.name)
+
+        check(os.lstat(self.name, dir_fd=self.folder))      # opening a pipe waits for its reader
+        with closing_fd(self.open(os.O_WRONLY | os.O_TRUNC)) as fd:
+            check(os.fstat(fd))
+            return os.dup(fd)
+
     def sync_folder(self) -> None:
         """Makes the names in the folder durable. Errors: OSError."""
         with closing_fd(os.open(".", os.O_RDONLY, dir_fd=self.folder)) as fd:
@@ -133,8 +146,12 @@ def _read_trusted_link(link: Location) -> str:
     return target
 
 
+def _is_trusted(status: os.stat_result) -> bool:
+    return status.st_uid in (0, os.geteuid())
+
+
 def _require_trusted(status: os.stat_result, link: Location) -> None:
-    if status.st_uid not in (0, os.geteuid()):
+    if not _is_trusted(status):
         raise PermissionError(
             errno.EACCES, f"the symbolic link {link.path} belongs to another user (id "
             f"{status.st_uid}), so it is not followed; remove it, or give the path of its target")

@@ -103,7 +103,7 @@ def private_file(path: PathName) -> Iterator[BinaryIO]:
     """Opens a file that replaces `path` when it is complete, with mode 0600."""
     with locate(path) as found:
         if found.is_special():      # a device or a pipe must not be replaced
-            with open(found.open(os.O_WRONLY | os.O_TRUNC), "wb") as device:
+            with open(found.open_special(), "wb") as device:
                 yield device
         else:
             with atomic_file(found, shared=True) as file:
