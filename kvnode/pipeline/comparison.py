@@ -107,7 +107,7 @@ class Comparison:
     def stored_keys(self) -> Iterator[KeyValue]:
         """Reads the compared keys that exist once more, in order and with their stamps.
 
-        The comparison itself reads no stamps, because each key would repeat a whole message.
+        The comparison itself keeps only the changes, because most imports need no more.
         """
         target, reader = self._target, StoreReader(self._store, self.revision, stamps=True)
         for records, pages in _reading_ahead(_sections(self._records, target, reader)):

@@ -25,6 +25,10 @@ class ConflictError(PipelineError):
     """Someone else changed the compared keys."""
 
 
+class CompactedReadError(PipelineError):
+    """The revision that was to be read has been compacted."""
+
+
 @dataclass(frozen=True, slots=True)
 class Problem:
     """A fault in a source."""

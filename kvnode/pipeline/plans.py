@@ -27,6 +27,7 @@ from kvnode.pipeline.comparison import Comparison, Target
 from kvnode.pipeline.deletions import MaxDeletes, check_limit, check_prune
 from kvnode.pipeline.empty_files import check_empty_files, empty_file_warnings
 from kvnode.pipeline.errors import (
+    CompactedReadError,
     ConflictError,
     OptionError,
     PipelineError,
@@ -43,7 +44,7 @@ from kvnode.pipeline.reversal import Reversal, Revisions, read_steps
 from kvnode.pipeline.review import Review, review_of
 from kvnode.pipeline.schema import Schema
 from kvnode.pipeline.sources import Source, Store, read_source, read_store
-from kvnode.pipeline.store_reader import StoreReader, open_reader
+from kvnode.pipeline.store_reader import StoreReader, despite_compactions, open_reader
 from kvnode.pipeline.writer import Writer, check_atomic_size
 
 RETRIES_MAX = 5
@@ -225,18 +226,14 @@ class Plan:
 
         only: yield only the changes with this action.
 
-        The stamp is None for a new key, on etcd, and in a comparison with the past.
-        Errors: PipelineError if `revision` has been compacted since, and the client's errors.
+        The stamp is None for a new key, on etcd, and in a comparison with the past. It is also None
+        if the key has changed since, and `revision` is compacted.
+        Errors: PipelineError, and the client's errors.
         """
-        reader = None
-        if isinstance(self._client, Client) and not self._is_past:
-            reader = StoreReader(self._client, self.revision, keys_only=True, stamps=True)
         for page in self._comparison.changes.pages():
             changes = [change for change in page if only in (None, change.action)]
-            replaced = [change.key for change in changes if change.previous is not None]
-            found = reader.find(replaced) if reader else {}
-            for change in changes:
-                yield change, found[change.key].stamp if change.key in found else None
+            stamps = self._stamps([change.key for change in changes if change.previous is not None])
+            yield from ((change, stamps.get(change.mod_revision)) for change in changes)
 
     def save(
         self, path: PathName, *, atomic: bool = True, max_deletes: MaxDeletes = None,
@@ -269,7 +266,8 @@ class Plan:
         allow_empty_source: bool = False, if_revision: int | None = None,
     ) -> None:
         """Raises the error of a safeguard that would stop `apply`. It writes nothing."""
-        self._check(self._comparison, atomic, max_deletes, allow_empty_source, if_revision)
+        comparison = self._reviewed(self._comparison, atomic)
+        self._check(comparison, atomic, max_deletes, allow_empty_source, if_revision)
 
     def apply(
         self, *, atomic: bool = True, max_deletes: MaxDeletes = None,
@@ -312,6 +310,7 @@ class Plan:
             for retry in range(RETRIES_MAX + 1):
                 if retry:
                     comparison, earlier = self._compare(), replace(writer.written)
+                comparison = self._reviewed(comparison, atomic)
                 self._check(comparison, atomic, max_deletes, allow_empty_source, if_revision,
                             earlier.deleted)
                 with suppress(ConflictError):
@@ -335,17 +334,42 @@ class Plan:
             kind = UnknownOutcomeError if result.unknown else PartialWriteError
             raise kind(f"{outcome}: {reason_of(writer.doubt or error)}", result) from error
 
+    def _stamps(self, keys: list[bytes]) -> dict[int, Stamp | None]:
+        """Returns the stamps of the sorted keys, by revision."""
+        if self._is_past or not isinstance(client := self._client, Client):
+            return {}
+
+        def read(revision: int = 0) -> dict[int, Stamp | None]:
+            found = StoreReader(client, revision, keys_only=True, stamps=True).find(keys)
+            return {stored.mod_revision: stored.stamp for stored in found.values()}
+
+        with suppress(CompactedReadError):
+            return read(self.revision)
+        return despite_compactions(read)
+
     def _compare(self, revision: When = 0) -> Comparison:
-        reader = open_reader(self._client, self._target.prefix, revision)
-        return self._comparing(self._contents.records, self._target, reader, self._progress)
+        def read() -> Comparison:
+            reader = open_reader(self._client, self._target.prefix, revision)
+            return self._comparing(self._contents.records, self._target, reader, self._progress)
+
+        return read() if revision else despite_compactions(read)
+
+    def _reviewed(self, comparison: Comparison, atomic: bool) -> Comparison:
+        """Checks a saved plan's review. Returns `comparison`, or a new one after a compaction."""
+        def checked(current: Comparison) -> Comparison:
+            if self._review:
+                self._review.check(current, atomic)
+            return current
+
+        with suppress(CompactedReadError):
+            return checked(comparison)
+        return despite_compactions(lambda: checked(self._compare()))
 
     def _check(
         self, comparison: Comparison, atomic: bool, max_deletes: MaxDeletes,
         allow_empty_source: bool, if_revision: int | None, deleted_before: int = 0,
     ) -> None:
         check_switches(atomic=atomic, allow_empty_source=allow_empty_source)
-        if self._review:
-            self._review.check(comparison, atomic)
         if if_revision is not None:
             self._check_since(comparison, atomic, if_revision)
         deleted = deleted_before + comparison.summary.deleted

@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 from bisect import bisect_right
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
+from contextlib import suppress
 from typing import Generic, TypeVar
 
 from kvnode.base.codes import Code
@@ -13,9 +14,12 @@ from kvnode.client.client import Client
 from kvnode.client.pages import Pager
 from kvnode.client.results import KeyValue, RangeResult
 from kvnode.pipeline.archives import Excerpt, RecordedPast
-from kvnode.pipeline.errors import OptionError, PipelineError, check_when
+from kvnode.pipeline.errors import CompactedReadError, OptionError, PipelineError, check_when
 
 _Store = TypeVar("_Store", bound=Client | Excerpt)
+T = TypeVar("T")
+
+_ATTEMPTS = 10
 
 
 def find_revision(client: Client | Excerpt, name: str, when: When) -> int:
@@ -36,6 +40,18 @@ def open_reader(store: Client | RecordedPast, prefix: bytes, when: When) -> Stor
         excerpt = store.excerpt(prefix, check_when("revision", when))
         return StoreReader(excerpt, excerpt.revision)
     return StoreReader(store, when)
+
+
+def despite_compactions(read: Callable[[], T]) -> T:
+    """Calls `read`, which starts at the newest revision, until no compaction interrupts it.
+
+    Errors: PipelineError after ten attempts, and those of `read`.
+    """
+    for _ in range(_ATTEMPTS):
+        with suppress(CompactedReadError):
+            return read()
+    raise PipelineError(f"the store was compacted during each of {_ATTEMPTS} attempts to read it; "
+                        "try again, or keep more history")
 
 
 class StoreReader(Generic[_Store]):
@@ -95,7 +111,7 @@ class StoreReader(Generic[_Store]):
                 serializable=self._serializable, stamps=self._stamps)
         except RequestError as error:
             if error.code == Code.COMPACTED:
-                raise PipelineError(
+                raise CompactedReadError(
                     f"revision {self.revision} has been compacted, so it can no longer be read; "
                     "use a later one, or read it from an archive with --archive") from error
             if error.code == Code.FUTURE_REV:

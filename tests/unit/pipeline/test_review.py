@@ -11,6 +11,7 @@ import shlex
 import subprocess
 from collections.abc import Iterator
 from pathlib import Path
+from typing import Any
 
 import pytest
 from markdown_it import MarkdownIt
@@ -105,6 +106,44 @@ def test_a_hotfix_just_before_the_write_stays(store: StoreUnderTest) -> None:
     with pytest.raises(ConflictError, match="/p/edited: changed"):
         pipeline.load_plan(store.client, "plan", progress=interfere).apply()
     assert store.contents() == STORED | {"/p/edited": "hotfix"}
+
+
+@on_one_store
+@pytest.mark.parametrize(("flags", "hotfix"), [("", {}), ("--dry-run", {}), ("", {"/p/same": "3"})])
+def test_a_compaction_before_any_read_of_a_plan(
+    store: StoreUnderTest, flags: str, hotfix: dict[str, str], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def compacting(*args: Any, **options: Any) -> Any:
+        if next(reads, None) == unlucky:
+            store.put(hotfix)
+            store.client.compact(store.client.put("other", "").revision)
+        return read(*args, **options)
+
+    read = kvnode.Client.range
+    for unlucky in range(1, 4):
+        store.client.delete("/p/new")
+        save(store)
+        reads = iter(range(unlucky + 1))
+        with monkeypatch.context() as patch:
+            patch.setattr(kvnode.Client, "range", compacting)
+            printed = store.run(f"import --plan plan {flags}", 1 if hotfix else 0)
+        assert "compacted" not in printed
+        assert ("last changed by" in printed) == bool(flags and not store.is_etcd)
+        assert store.contents() == (STORED if flags or hotfix else PUBLISHED) | hotfix | {
+            "other": ""}
+
+
+@on_one_store
+@pytest.mark.skipif(os.geteuid() != 0, reason="needs root")
+def test_another_users_pipe_gets_no_plan(store: StoreUnderTest) -> None:
+    write_files(".", {"a.env": "password=secret"})
+    os.mkfifo("plan")
+    with open(os.open("plan", os.O_RDONLY | os.O_NONBLOCK), "rb") as pipe:
+        store.run(SAVE, 1)
+        assert pipe.read()
+        os.chown("plan", 4242, 4242)
+        assert "belongs to another user" in store.run(SAVE, 2)
+        assert not pipe.read()
 
 
 @on_etcd
