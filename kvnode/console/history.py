@@ -20,8 +20,6 @@ from kvnode.console.names import Key, name_of
 from kvnode.pipeline.disk_usage import Size
 from kvnode.pipeline.progress import Progress
 
-_FIRST_WINDOW = 1024
-_WINDOW_GROWTH = 16
 _ANY_DELETIONS: Json = {"max_deletes": "100%", "allow_empty_source": True}
 """The user confirms a preview of exactly the changes that are written."""
 
@@ -37,11 +35,7 @@ class History:
         self, path: Key, folder: bool, progress: Progress, limit: int = CONSOLE_PAGE_ENTRIES,
         since: int = 0,
     ) -> Json:
-        """Returns the newest revisions of a key or a folder, the newest first.
-
-        A store replays its history only forwards. So this looks back further and further, until it
-        has found enough. Otherwise a busy folder would be replayed from its beginning.
-        """
+        """Returns the newest revisions of a key or a folder, the newest first."""
         if not (path or folder):
             raise CallerError("a key can't be empty")
         if self._access.is_stale():
@@ -52,15 +46,9 @@ class History:
         if unchanged := maybe_unchanged(self._client, [span], since):
             return unchanged
         now = self._client.range(span.start, count_only=True).revision
-        window = _FIRST_WINDOW
-        while True:
-            start = max(1, now - window)
-            found = pipeline.history(
-                self._client, prefix=path if folder else b"", key=b"" if folder else path,
-                since=start, limit=limit + 1, progress=progress)
-            if len(found.revisions) > limit or found.compacted or start == 1:
-                break
-            window *= _WINDOW_GROWTH
+        found = pipeline.history(
+            self._client, prefix=path if folder else b"", key=b"" if folder else path,
+            limit=limit + 1, progress=progress)
         return {
             "revision": now, "compacted": found.compacted, "more": len(found.revisions) > limit,
             "revisions": [{"revision": one.revision, "stamp": describe_stamp(one.stamp),

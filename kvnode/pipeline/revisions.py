@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Iterable, Iterator
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, field
 from datetime import datetime
 from itertools import groupby
 
@@ -18,12 +18,14 @@ from kvnode.pipeline.archives import Excerpt, Gap, Point, RecordedPast
 from kvnode.pipeline.changes import FIRST_KEYS_MAX, Action, Change, Summary, changes_between
 from kvnode.pipeline.collector import Collector
 from kvnode.pipeline.comparison import Comparison, Target
-from kvnode.pipeline.errors import OptionError, PipelineError, check_when
+from kvnode.pipeline.errors import CompactedReadError, OptionError, PipelineError, check_when
 from kvnode.pipeline.keys import Exclusions, as_folder, common_length
 from kvnode.pipeline.progress import Progress, no_progress
 from kvnode.pipeline.sources import Store, read_store
 from kvnode.pipeline.stamps import UNKNOWN, author_text
 from kvnode.pipeline.store_reader import StoreReader, find_revision
+
+_WINDOW_GROWTH = 8
 
 _Span = tuple[bytes, bytes]
 """A key and a range end."""
@@ -50,6 +52,38 @@ class History:
     """What an archive lacks of the period, also before its beginning and after its end."""
 
 
+@dataclass
+class _Selection:
+    """Collects the revisions that pass the filters of `history`, the newest first."""
+
+    exclusions: Exclusions
+    limit: int | None
+    author: str | None
+    needs_time: bool
+    revisions: list[Revision] = field(default_factory=list)
+    unknown: int = 0
+
+    @property
+    def is_full(self) -> bool:
+        return len(self.revisions) == self.limit
+
+    def add_older(self, replay: Iterable[list[Event]]) -> None:
+        """Adds a replay that ends before the previous one began. If it fails, nothing is added."""
+        room = None if self.limit is None else self.limit - len(self.revisions)
+        newest: deque[Revision] = deque(maxlen=room)
+        unknown = 0
+        for one in _revisions(replay, self.exclusions):
+            shown = author_text(one.stamp)
+            if one.stamp is None and self.needs_time:
+                unknown += 1
+            elif self.author is None or self.author in (shown, one.stamp and one.stamp.author):
+                newest.appendleft(one)
+            elif shown == UNKNOWN:
+                unknown += 1
+        self.revisions += newest
+        self.unknown += unknown
+
+
 def history(
     client: Client | RecordedPast, *, prefix: Data = "", exclude: Data | Iterable[Data] = (),
     limit: int | None = None, key: Data = "", since: When = 0, until: When = 0,
@@ -57,7 +91,7 @@ def history(
 ) -> History:
     """Returns the revisions that changed a prefix. It needs read permission on the prefix.
 
-    limit: return only so many of the newest revisions.
+    limit: return only so many of the newest revisions. It stops reading when it has them.
     key: list the revisions of this one key, instead of a prefix.
     since, until: the first and the last revision or time to list. 0 sets no bound. If `compacted`
         is set in the result, the period begins before the oldest history.
@@ -68,40 +102,15 @@ def history(
     """
     span, exclusions = _select(prefix, key, exclude)
     since, until = _check_period(since, until)
-
-    def select(found: Iterable[Revision], newest_first: bool = False) -> History:
-        revisions: deque[Revision] = deque(maxlen=limit)
-        add = revisions.append if newest_first else revisions.appendleft
-        unknown = 0
-        for one in found:
-            shown = author_text(one.stamp)
-            if one.stamp is None and isinstance(since, datetime):
-                unknown += 1
-            elif author is None or author in (shown, one.stamp and one.stamp.author):
-                add(one)
-                if newest_first and len(revisions) == limit:
-                    break
-            elif shown == UNKNOWN:
-                unknown += 1
-        return History(list(revisions), 0, unknown)
-
+    found = _Selection(exclusions, limit, author, needs_time=isinstance(since, datetime))
     if isinstance(client, RecordedPast):
-        backward = (one for events in client.replay(*span, since, until)
-                    for one in reversed(list(_revisions([events], exclusions))))
-        return replace(select(backward, newest_first=True), gaps=client.gaps(since, until))
-    first, last = _find_period(client, since, until)
-    compacted = 0
-    while True:
-        try:
-            replay = _replay(client, span, compacted or first, last, progress)
-            found = select(_revisions(replay, exclusions))
-        except CompactedError as error:
-            compacted = error.revision
-            if 0 < last < compacted:
-                raise PipelineError(f"the history before revision {compacted} has been compacted, "
-                                    "so nothing is left of this period") from error
-        else:
-            return replace(found, compacted=compacted)
+        for events in client.replay(*span, since, until):
+            found.add_older([events])
+            if found.is_full:
+                break
+        return History(found.revisions, 0, found.unknown, client.gaps(since, until))
+    compacted = _read_backward(client, span, *_find_period(client, since, until), found, progress)
+    return History(found.revisions, compacted, found.unknown)
 
 
 def history_values(client: Client | RecordedPast, found: History) -> Iterator[list[Change]]:
@@ -128,7 +137,7 @@ def history_values(client: Client | RecordedPast, found: History) -> Iterator[li
         keys = [key for _, key in one.first_keys]
         try:
             before = StoreReader(store, one.revision - 1).find(sorted(keys))
-        except PipelineError:       # it has been compacted
+        except CompactedReadError:
             before = {}
         yield changes_between(keys, before, StoreReader(store, one.revision).find(sorted(keys)))
 
@@ -196,18 +205,52 @@ def _find_period(client: Client, since: Point, until: Point) -> tuple[int, int]:
         return 1, last      # the replay reports a compaction, if there was one
 
 
+def _read_backward(
+    client: Client, span: _Span, first: int, last: int, found: _Selection, progress: Progress
+) -> int:
+    """Fills `found` from a period. Returns the compact revision if it is after `first`, or 0.
+
+    A store replays only forwards. So this replays windows of revisions, each older and larger than
+    the one before. Without a limit, there is one window.
+    """
+    end = client.range(span[0], count_only=True).revision
+    end = min(end, last or end)
+    size, compacted = found.limit or end, 0
+    while first <= end and not found.is_full:
+        start = max(first, end - size + 1)
+        if start > first and _is_compacted(client, span[0], first):
+            start = first       # that replay fails at once, and tells the compact revision
+        try:
+            found.add_older(_replay(client, span, start, end, progress))
+        except CompactedError as error:
+            first = compacted = error.revision
+            if 0 < last < compacted:
+                raise PipelineError(f"the history before revision {compacted} has been compacted, "
+                                    "so nothing is left of this period") from error
+        else:
+            end, size = start - 1, size * _WINDOW_GROWTH
+    return compacted
+
+
+def _is_compacted(client: Client, key: bytes, revision: int) -> bool:
+    try:
+        StoreReader(client, revision, keys_only=True).find([key])
+    except CompactedReadError:
+        return True
+    return False
+
+
 def _replay(
     client: Client, span: _Span, first: int, last: int, progress: Progress
 ) -> Iterator[list[Event]]:
     """Yields the changes of the keys, in lists of whole revisions. Errors: CompactedError."""
     done = 0
     for events in client.past_events(*span, start_revision=first, stamps=True):
-        if events and 0 < last < events[-1].kv.mod_revision:
-            yield [event for event in events if event.kv.mod_revision <= last]
-            return
-        yield events
+        yield [event for event in events if event.kv.mod_revision <= last]
         done += len(events)
         progress("reading", done, None)
+        if events[-1].kv.mod_revision >= last:
+            return
 
 
 def _revisions(replay: Iterable[list[Event]], exclusions: Exclusions) -> Iterator[Revision]:

@@ -378,3 +378,29 @@ def test_a_hostile_message_is_printed_safely(store: StoreUnderTest) -> None:
 ])
 def test_no_name_passes_for_something_else(kind: Any, author: str, shown: str) -> None:
     assert stamps.author_text(Stamp(time_ms=1, author=author, kind=kind, message="")) == shown
+
+
+@pytest.mark.quick_cases(1)
+def test_history_with_a_limit_reads_the_newest_revisions_first(
+    store: StoreUnderTest, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def recording(*args: Any, start_revision: int, **options: Any) -> Any:
+        starts.append(start_revision)
+        return past_events(*args, start_revision=start_revision, **options)
+
+    def newest(limit: int, **period: int) -> tuple[list[int], int]:
+        found = pipeline.history(store.client, prefix="/n/", limit=limit, **period)
+        return [one.revision for one in reversed(found.revisions)], found.compacted
+
+    past_events, starts, ours = kvnode.Client.past_events, [], []
+    monkeypatch.setattr(kvnode.Client, "past_events", recording)
+    for number in range(30):
+        ours.append(store.client.put("/n/a", "").revision)
+        store.put({f"/other/{other}": "" for other in range(number % 3)})
+    store.client.compact(ours[2])
+    assert newest(2) == (ours[-2:], ours[2])
+    assert not any(ours[2] <= start <= ours[15] for start in starts)
+    for limit in (1, 3, 4, 5):
+        assert newest(limit, until=ours[-1] + 10**9)[0] == ours[-limit:]
+        assert newest(limit, since=ours[7], until=ours[10]) == (ours[7:11][-limit:], 0)
+    assert newest(29) == (ours[2:], ours[2])
