@@ -48,16 +48,14 @@ def atomic_file(
         if shared:
             if target.is_special():
                 raise OSError(errno.EINVAL, "it is not a regular file", str(target.path))
-            start = target.name[: max(_NAME_CHARACTERS - len(suffix), 0)]
-            name = f".{start}.{os.urandom(8).hex()}{PART}{suffix}"
+            name = f"{_hidden_start(target, suffix)}{os.urandom(8).hex()}{PART}{suffix}"
         else:
             name = target.name + PART
             target.beside(name).path.unlink(missing_ok=True)    # it may have another mode or owner
         temporary = target.beside(name)
         try:
             with open(temporary.path, "xb", opener=lambda _, flags: temporary.open(flags)) as file:
-                with suppress(OSError):     # for `remove_leftovers`; not every file system can
-                    fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
+                mark_in_use(file.fileno())
                 if keep_access and status:
                     _copy_access(target, file.fileno(), mode)
                 elif mode is not None:
@@ -77,13 +75,24 @@ def atomic_file(
             target.sync_folder()
 
 
-def remove_leftovers(path: str | Path) -> None:
+def _hidden_start(target: Location, suffix: str) -> str:
+    return f".{target.name[: max(_NAME_CHARACTERS - len(suffix), 0)]}."
+
+
+def mark_in_use(fd: int) -> None:
+    """Protects a temporary file from `remove_leftovers`, until `fd` is closed."""
+    with suppress(OSError):     # not every file system has locks
+        fcntl.flock(fd, fcntl.LOCK_EX | fcntl.LOCK_NB)
+
+
+def remove_leftovers(path: str | Path, suffix: str = "") -> None:
     """Removes the temporary files that killed writers of a shared file have left, if it can.
 
     A live writer holds a lock on its file. If it has none yet, it fails, and `path` is unchanged.
     """
     with suppress(OSError), locate(path) as target:
-        pattern = rf"\.{re.escape(target.name[:_NAME_CHARACTERS])}\.[0-9a-f]{{16}}{re.escape(PART)}"
+        start, end = re.escape(_hidden_start(target, suffix)), re.escape(PART + suffix)
+        pattern = start + "[0-9a-f]{16}" + end
         for name in filter(re.compile(pattern).fullmatch, os.listdir(target.path.parent)):
             with suppress(OSError), closing_fd(target.beside(name).open(os.O_NONBLOCK)) as fd:
                 fcntl.flock(fd, fcntl.LOCK_SH | fcntl.LOCK_NB)

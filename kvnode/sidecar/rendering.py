@@ -24,11 +24,11 @@ from functools import partial
 from pathlib import Path
 from typing import NamedTuple
 
-from kvnode.base.atomic_file import atomic_file, sync_and_close
+from kvnode.base.atomic_file import atomic_file, mark_in_use, remove_leftovers, sync_and_close
 from kvnode.base.backoff import Backoff
 from kvnode.base.clock import random_fraction
 from kvnode.base.errors import CallerError, UnavailableError
-from kvnode.base.safe_paths import Location, locate, real_path, remove_file, touch_file
+from kvnode.base.safe_paths import Location, closing_fd, locate, real_path, remove_file, touch_file
 from kvnode.client.mirror import REFRESH_SECONDS
 from kvnode.client.mirror_cache import Contents
 from kvnode.client.shell import CommandError, run_action, run_check
@@ -137,6 +137,7 @@ class RenderedFiles:
         contents, changes = feed.take(), []
         with ExitStack() as opened:
             for path, template in self.templates.items():
+                remove_leftovers(path, self._suffix(path))
                 new = await render_text(template, feed, contents)
                 place = opened.enter_context(locate(path))
                 old = _read(place)
@@ -178,13 +179,19 @@ class RenderedFiles:
     @contextmanager
     def _staged(self, change: _Change, data: bytes) -> Iterator[Path]:
         """Yields a hidden file with `data`, which replaces the real one at the end of the block."""
-        # A check may need the extension. But a program that reads a folder may look for it too.
-        suffix = change.path.suffix if self.check else ""
-        with atomic_file(change.place, shared=True, sync_folder=False, keep_access=True,
-                         mode=self.mode, suffix=suffix) as file:
+        with ExitStack() as opened, atomic_file(
+                change.place, shared=True, sync_folder=False, keep_access=True, mode=self.mode,
+                suffix=self._suffix(change.path)) as file:
             file.write(data)
+            staged = change.place.beside(Path(file.name).name)
+            reader = opened.enter_context(closing_fd(staged.open(os.O_RDONLY | os.O_NONBLOCK)))
             sync_and_close(file)    # the check may execute it
-            yield Path(file.name)
+            mark_in_use(reader)
+            yield staged.path
+
+    def _suffix(self, path: Path) -> str:
+        """A check may need the extension. But a program that reads a folder may look for it too."""
+        return path.suffix if self.check else ""
 
 
 def _read(place: Location) -> bytes | None:

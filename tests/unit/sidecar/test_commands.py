@@ -141,6 +141,22 @@ def test_an_error_names_its_key(
     assert "'/app/s/2'" in said and "secret" not in said
 
 
+@pytest.mark.slow(seconds=5)
+def test_the_staged_file_of_a_killed_run_is_removed(store: StoreUnderTest) -> None:
+    """It may hold a secret, and a program that loads *.yml would go on using it."""
+    command = "render in.j2 b.yml --prefix /app --check"
+    check = "ls {file} > staged; while kill -0 $PPID; do sleep 0.1; done"
+    with subprocess.Popen([*KVNODE, *command.split(), check]) as first:
+        try:
+            wait_until(lambda: text_of("staged"), "the check has started")
+            store.run(f"{command} 'true {{file}}'")
+            assert os.path.exists(text_of("staged").strip())
+        finally:
+            first.kill()
+    store.run(f"{command} 'true {{file}}'")
+    assert sorted(os.listdir()) == ["b.yml", "in.j2", "staged"]
+
+
 def test_several_files_change_together(store: StoreUnderTest) -> None:
     Path("b.j2").write_text('a={{ key("b") }}\n')
     command = (f"{TWO} --check 'basename {{file2}} > staged; cmp {{file1}} {{file2}}' "
