@@ -122,7 +122,18 @@ jobs:
           KVNODE_USER: ci-write
           KVNODE_PASSWORD: ${{ secrets.WRITE_PASSWORD }}
           MESSAGE: ${{ github.event.head_commit.message }}
-        run: kvnode import --plan "$RUNNER_TEMP/shop.plan" --message="$MESSAGE"
+        # Any branch can upload an artifact. So the plan must make the same changes as the merged
+        # files would, with the flags of the step "Plan". `sed` drops the revision, which may differ.
+        run: |
+          plan=$RUNNER_TEMP/shop.plan
+          kvnode import --plan "$plan" --dry-run --show-values -w json | sed 1d > "$plan.planned"
+          kvnode diff config/ --prefix /shop/ --prune --show-values -w json | sed 1d > "$plan.merged" \
+            || test $? = 1
+          if ! cmp -s "$plan.planned" "$plan.merged"; then
+            echo "The plan does not match the merged files."
+            exit 1
+          fi
+          kvnode import --plan "$plan" --message="$MESSAGE"
 
   drift:
     if: github.event_name == 'schedule'

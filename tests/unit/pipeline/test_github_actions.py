@@ -16,7 +16,7 @@ from tempfile import mkdtemp
 import pytest
 import yaml
 
-from kvnode import Client
+from kvnode import Client, pipeline
 from kvnode.client.credentials import Credentials
 from tests.support.authority import Authority
 from tests.support.node import ROOT, Node
@@ -118,6 +118,10 @@ def test_the_workflow(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
         assert (stamp.author, stamp.message[:100]) == ("ci-write", MESSAGE[:100])
         assert "0 added, 0 changed" in run("push")
         run("schedule")
+
+        [artifact] = tmp_path.glob("plan-*/shop.plan")
+        pipeline.plan(root, {"web/port": "forged"}, prefix="/shop/").save(artifact)
+        assert "does not match the merged files" in run("push", "Publish")
 
         web.write_text("")
         run("push", "Download the reviewed plan")
