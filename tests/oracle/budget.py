@@ -33,9 +33,7 @@ class Budget:
         self.costs, self.never_free, self.writeless, self.readers_batch = [], 0, False, False
 
     def add(self, cost: int, may_be_free: bool) -> None:
-        if self.readers_batch:
-            self.never_free += cost + 15 * max(0, cost - 1024)
-        elif may_be_free:
+        if may_be_free and not self.readers_batch:
             self.costs.append(cost)
         else:
             self.never_free += cost
@@ -55,7 +53,7 @@ def write_cost(size: int) -> int:
 
 
 def scan_cost(end: bytes, visits: list[Visit]) -> int:
-    steps = sum(read_cost(len(visit.key)) if len(visit.key) > 510 else 1 for visit in visits)
+    steps = sum(read_cost(len(visit.key)) if len(visit.key) > 510 else 16 for visit in visits)
     return (1024 if end else 16) + steps
 
 

@@ -12,6 +12,7 @@ from kvnode._core.mvcc.writer cimport Writer
 
 # One unit of work is one step through the index.
 cdef enum:
+    COST_VISIT = 16           # a key of a range, with the unfreed keys or the gap before it
     COST_LOOKUP = 16          # finding one key
     COST_SCAN = 1024          # starting a scan, which may read a long key beside the range
     COST_READ = 16            # reading a record, besides its bytes
@@ -23,7 +24,6 @@ cdef enum:
     READS_PER_SORTED_VALUE = 32
     RECORD_OVERHEAD_BYTES = 64
     WRITELESS_PART = 8        # a request without writes gets this fraction of the budget
-    READER_WEIGHT = 16        # for its batch's work above COST_SCAN: a gap may follow each key
 
 ctypedef struct Budget:
     uint64_t work_max         # per request; 0: no bounds, for the replay of etcd's log
@@ -51,7 +51,7 @@ cdef inline uint64_t step_cost(const IndexIter *it, int64_t compacted) noexcept 
     """A compacted tombstone is free, because another member may have removed it already."""
     if not meta_live(&it.meta) and <int64_t>it.meta.mod_main <= compacted:
         return 0
-    return read_cost(it.key.n) if it.key.n > SHORT_KEY_MAX else 1
+    return read_cost(it.key.n) if it.key.n > SHORT_KEY_MAX else COST_VISIT
 
 cdef inline uint64_t work_limit(const Budget *b) noexcept nogil:
     return b.work_max // WRITELESS_PART if b.writeless else b.work_max
@@ -63,7 +63,7 @@ cdef inline uint64_t scan_limit(const Budget *b) noexcept nogil:
     """Returns the work at which any operation is sure to be refused, or 0 if it may be free."""
     if b.work_max == 0 or not is_readers_batch(b):
         return 0
-    return COST_SCAN + work_limit(b) // READER_WEIGHT + 1
+    return work_limit(b) + 1
 
 cdef inline bint exhausted(const Budget *b) noexcept nogil:
     return b.work_max != 0 and b.work - b.largest > work_limit(b)

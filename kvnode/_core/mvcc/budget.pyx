@@ -35,8 +35,6 @@ cdef int charge_work(Budget *b, uint64_t work) noexcept nogil:
 
 
 cdef int charge_fully(Budget *b, uint64_t work) noexcept nogil:
-    if is_readers_batch(b) and work > COST_SCAN:
-        work = COST_SCAN + READER_WEIGHT * (work - COST_SCAN)
     b.work += work
     return CODE_TOO_MUCH_WORK if exhausted(b) else CODE_OK
 

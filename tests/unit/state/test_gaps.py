@@ -54,6 +54,20 @@ def test_only_the_first_scan_passes_them(tmp_path: Path, is_freed: bool) -> None
             assert (work_done() - before < KEYS // 2) == (n > 0)
 
 
+@pytest.mark.parametrize("spacing", [4, 15, 16, 40])
+def test_the_budget_covers_unfreed_keys_between_live_ones(tmp_path: Path, spacing: int) -> None:
+    with closing(open_for_write(tmp_path)) as opened:
+        machine = Machine(opened.store, 1, 1)
+        run(machine, PutBatch(tuple(Put(key(n)) for n in range(KEYS))))
+        run(machine, Delete(b"a/", b"a0"))
+        run(machine, PutBatch(tuple(Put(key(n)) for n in range(0, KEYS, spacing))))
+        run(machine, Compact(machine.revision))
+        txn = Txn((Compare(b"a/", 0, 3, number=9, end=b"a0"),) * 10, (Put(b"mark"),))
+        before = work_done()
+        assert run(machine, txn)[0] == Code.OK
+        assert work_done() - before < machine.last_work
+
+
 @pytest.mark.quick_cases(2)
 @pytest.mark.parametrize("seed", range(20))
 def test_results_equal_those_of_the_model(seed: int) -> None:
