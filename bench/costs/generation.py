@@ -104,7 +104,7 @@ def with_write(request: Request) -> Request:
 
 
 def largest_requests(rpc: str, scale: float) -> Iterator[Request]:
-    """Yields requests of the largest size that are made of the smallest fields."""
+    """Yields requests of the largest size that are made of the smallest fields, or of puts."""
     size = int(BYTES_MAX.get(KINDS.get(rpc, Kind.PUT), REQUEST_BYTES_DEFAULT) * min(scale, 1)) - 99
     unknown = b"\x78\0" * (size // 2)
     yield Request(rpc, "unknown fields", unknown)
@@ -114,3 +114,7 @@ def largest_requests(rpc: str, scale: float) -> Iterator[Request]:
             yield Request(rpc, f"empty {field.name}", item * (size // len(item)))
             item = encode_fields([(field.number, encode_fields([(1, START)]) + unknown)])
             yield Request(rpc, f"unknown fields in {field.name}", item)
+        if field.name == "puts":
+            puts = (encode_fields([(1, START + b"%d" % n), (2, bytes(MIB))])
+                    for n in range(size // MIB))
+            yield Request(rpc, "large puts", encode_fields([(field.number, put) for put in puts]))

@@ -9,13 +9,16 @@ Invariant: decode_publication checks every item, so reading the lists afterwards
 from libc.stdint cimport uint32_t
 from libc.string cimport memset
 
+from kvnode._core.bytes.buf cimport kv_rd
 from kvnode._core.bytes.protobuf_fields cimport (
-    Fields, decode_status, delimited_number, fields_of, next_field, next_repeated, read_bool,
-    read_bytes, read_int,
+    Fields, decode_status, delimited_number, fields_of, next_field, next_repeated, next_slice,
+    next_tag, read_bool, read_bytes, read_int, skip_field,
 )
 from kvnode._core.codec.kv_messages cimport decode_put
 from kvnode._core.codec.stamp_messages cimport check_message
-from kvnode._core.shared.codes cimport CODE_OK, CODE_TOO_MANY_OPS
+from kvnode._core.shared.codes cimport CODE_OK, CODE_TOO_MANY_OPS, CODE_TOO_MUCH_WORK
+
+from kvnode.base.limits import PUBLISH_FIELDS_MAX
 
 cdef enum:
     FIELD_PUTS = 1
@@ -24,6 +27,29 @@ cdef enum:
     FIELD_GUARDS = 4
     FIELD_EXCLUDED = 5
     FIELD_MESSAGE = 6
+
+    WIRE_DELIMITED = 2
+    WIRE_GROUP_START = 3
+    WIRE_GROUP_END = 4
+
+cdef size_t fields_max = PUBLISH_FIELDS_MAX
+
+
+cdef size_t count_fields(kv_slice body, size_t count, bint is_item) noexcept nogil:
+    """Adds the fields to `count`, also those inside items and groups. It stops above fields_max."""
+    cdef kv_rd r = kv_rd(body.p, body.p + body.n, 0)
+    cdef kv_slice item
+    cdef uint32_t tag
+    while r.p < r.end and count <= fields_max:
+        tag = next_tag(&r)
+        count += 1
+        if (not is_item and tag & 7 == WIRE_DELIMITED
+                and tag >> 3 in (FIELD_PUTS, FIELD_GUARDS, FIELD_EXCLUDED)):
+            next_slice(&r, &item)
+            count = count_fields(item, count, True)
+        elif tag & 7 not in (WIRE_GROUP_START, WIRE_GROUP_END):
+            skip_field(&r, tag)
+    return count
 
 
 cdef int decode_guard(kv_slice body, Guard *out) noexcept nogil:
@@ -60,6 +86,8 @@ cdef int decode_publication(kv_slice body, Publication *out) noexcept nogil:
     out.revision = out.excluded_n = 0
     out.message = kv_slice(NULL, 0)
     out.puts = out.deletes = out.guards = Items(body, 0)
+    if body.n > fields_max and count_fields(body, 0, False) > fields_max:
+        return CODE_TOO_MUCH_WORK
     while code == CODE_OK and next_field(&f):
         if delimited_number(&f) == FIELD_PUTS:
             out.puts.count += 1

@@ -8,7 +8,7 @@ import pytest
 
 from kvnode._core.state.machine import Machine
 from kvnode.base.codes import Code, Kind
-from kvnode.base.limits import VALIDATION_STEPS_MAX, WRITELESS_BYTES_MAX
+from kvnode.base.limits import PUBLISH_FIELDS_MAX, VALIDATION_STEPS_MAX, WRITELESS_BYTES_MAX
 from kvnode.proto.kvnodepb_pb2 import BatchResponse
 from tests.ext.memory_store import MemStore
 from tests.oracle.requests import (
@@ -116,6 +116,14 @@ def test_validation_has_a_bound_too(machine: Machine) -> None:
         Poison(Kind.TXN_BATCH, sub(9, bytes(WRITELESS_BYTES_MAX))),
     ):
         assert run(machine, request)[0] == Code.TOO_MUCH_WORK
+
+
+def test_the_fields_of_a_publication_are_counted_wherever_they_are(machine: Machine) -> None:
+    put, unknown = sub(1, sub(1, b"k")), b"\x78\0" * (PUBLISH_FIELDS_MAX - 2)
+    for rest in (unknown + b"\x78\0", b"\x7b" + unknown + b"\x7c",
+                 *(sub(field, unknown) for field in (1, 4, 5))):
+        assert run(machine, Poison(Kind.PUBLISH, put + rest))[0] == Code.TOO_MUCH_WORK
+    assert run(machine, Poison(Kind.PUBLISH, put + unknown))[0] == Code.OK
 
 
 def test_deleted_keys_count_until_they_are_compacted(machine: Machine) -> None:
