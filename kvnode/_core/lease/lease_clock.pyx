@@ -16,14 +16,14 @@ Invariants:
 2. A lease that is being revoked is not renewed. Its keep-alives get a TTL of 0.
 3. A persisted remaining time is cleared through the log (`clears`) before a keep-alive is answered.
    Otherwise a crash would shorten the lease.
+4. A listing has exactly the leases that existed at its start, however many slices it takes.
 
 The lessor handles pacing, pauses and proposals.
 """
 
 from cpython.bytes cimport PyBytes_FromStringAndSize
-from cython.operator cimport dereference
+from cython.operator cimport dereference, postincrement
 from libc.stdint cimport int64_t, uint8_t, uint64_t
-from libcpp.algorithm cimport sort
 from libcpp.queue cimport priority_queue
 from libcpp.unordered_map cimport unordered_map
 from libcpp.utility cimport pair
@@ -49,6 +49,7 @@ ctypedef struct Slot:
     int64_t expiry
     int64_t ttl                # granted seconds
     int64_t persisted          # remaining seconds according to the log; 0: the whole TTL
+    uint64_t listing           # the last listing that has taken it, or that started before it
     bint revoking              # a revoke has been proposed
     bint clearing              # a checkpoint that clears `persisted` has been proposed
 
@@ -80,9 +81,15 @@ cdef class LeaseClock:
     cdef uint64_t serial
     cdef int64_t point_us
     cdef readonly uint64_t renewed
+    # A listing first moves all leases into a heap, and then takes them out in order.
+    cdef uint64_t listing                        # its number
+    cdef unordered_map[uint64_t, Slot].iterator unvisited
+    cdef priority_queue[Pair] by_expiry          # (-expiry, ~id)
+    cdef bytearray listed
 
     def __cinit__(self, long long checkpoint_seconds=300):
         self.point_us = checkpoint_seconds * US
+        self.start_listing()
 
     # --- the table
 
@@ -98,17 +105,32 @@ cdef class LeaseClock:
                  int64_t now) except -1:
         """Adds a lease with `left` seconds to live, replacing any with the same id."""
         self.serial += 1
-        cdef Slot s = Slot(id, self.serial, now + left * US, ttl, persisted, False, False)
+        cdef Slot s = Slot(id, self.serial, now + left * US, ttl, persisted, self.listing, False,
+                           False)
+        cdef size_t buckets = self.slots.bucket_count()
+        self.remove(id)
+        cdef bint is_visiting = self.unvisited != self.slots.end()
         self.slots[mix(id)] = s
+        if self.slots.bucket_count() != buckets:      # the table has a new order
+            self.unvisited = self.slots.begin() if is_visiting else self.slots.end()
         schedule(&self.expiries, s.expiry, &s)
         if left * US > self.point_us:
             schedule(&self.points, now + self.point_us, &s)
+
+    cdef int remove(self, int64_t id) except -1:
+        cdef unordered_map[uint64_t, Slot].iterator it = self.slots.find(mix(id))
+        if it != self.slots.end():
+            self.add_to_listing(&dereference(it).second)
+            if it == self.unvisited:
+                postincrement(self.unvisited)
+            self.slots.erase(it)
 
     def clear(self):
         """Forgets all leases."""
         self.slots.clear()
         self.expiries = Heap()
         self.points = Heap()
+        self.start_listing()
 
     def load(self, ReadTxn txn not None, bytes start not None, size_t count_max, int64_t now):
         """Adds stored leases, starting at key `start`. Their remaining time runs from `now`.
@@ -146,7 +168,7 @@ cdef class LeaseClock:
                 self.add(e[i].id, e[i].ttl, e[i].remaining, e[i].ttl, now)
                 granted += 1
             elif e[i].what == LEASE_REVOKED:
-                self.slots.erase(mix(e[i].id))
+                self.remove(e[i].id)
                 revoked += 1
             elif e[i].what == LEASE_CHECKPOINTED:
                 s = self.find(e[i].id)
@@ -203,16 +225,38 @@ cdef class LeaseClock:
             out.push_back(s.ttl if s != NULL else 0)
         return (<char *>out.data())[:8 * out.size()]
 
-    def ids(self):
-        """Returns all ids, ordered by expiry."""
-        cdef vector[Pair] by_expiry
-        cdef vector[uint64_t] out
-        for item in self.slots:
-            by_expiry.push_back(Pair(item.second.expiry, item.second.id))
-        sort(by_expiry.begin(), by_expiry.end())
-        for lease in by_expiry:
-            out.push_back(lease.second)
-        return (<char *>out.data())[:8 * out.size()]
+    # --- listing
+
+    def start_listing(self):
+        """Starts to list the leases that exist now. It abandons an unfinished listing."""
+        self.listing += 1
+        self.unvisited = self.slots.begin()
+        self.by_expiry = priority_queue[Pair]()
+        self.listed = bytearray()
+
+    cdef int add_to_listing(self, Slot *s) except -1:
+        if s.listing != self.listing:
+            s.listing = self.listing
+            self.by_expiry.push(Pair(-s.expiry, ~s.id))
+
+    def list_some(self, size_t steps_max):
+        """Returns the listing's ids, ordered by expiry, or None if it needs another call.
+
+        Each lease takes two steps.
+        """
+        cdef vector[uint64_t] ids
+        while steps_max and self.unvisited != self.slots.end():
+            self.add_to_listing(&dereference(postincrement(self.unvisited)).second)
+            steps_max -= 1
+        while ids.size() < steps_max and self.by_expiry.size():
+            ids.push_back(~self.by_expiry.top().second)
+            self.by_expiry.pop()
+        self.listed += (<char *>ids.data())[:8 * ids.size()]
+        if ids.size() == steps_max:
+            return None
+        self.by_expiry = priority_queue[Pair]()       # frees its memory
+        listed, self.listed = self.listed, bytearray()
+        return bytes(listed)
 
     # --- expiry and checkpoints
 

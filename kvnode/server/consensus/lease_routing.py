@@ -105,6 +105,9 @@ class LeaseRequests:
     def on_forwarded(self, frame: Incoming) -> None:
         """Queue another member's request if this member is the leader."""
         forwarded = Forwarded.decode(frame.payload)
+        if forwarded.kind == Frame.LEASE_IDS and any(
+                (r.origin, r.number) == (frame.sender, forwarded.number) for r in self.open):
+            return      # a retry; a listing can take longer than RETRY_SECONDS
         if forwarded.kind in ANSWER_FRAMES and self.node.role == Role.LEADER:
             query = LeaseQuery.decode(forwarded.payload)
             self.add(frame.sender, forwarded.kind, query, forwarded.number)

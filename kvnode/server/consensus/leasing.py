@@ -51,6 +51,7 @@ log = logging.getLogger("consensus")
 
 LEASE_FRAMES = frozenset({*ANSWER_FRAMES, Frame.LEASES})
 LOAD_COUNT = 20_000        # leases per slice, which takes about 5 ms
+LIST_STEPS = 20_000        # the same for a listing
 POLL_SECONDS = 0.003       # while waiting for the applier
 
 
@@ -76,6 +77,7 @@ class LeaseKeeper:
         self.store: LayeredStore | None = None
         self.snapshot: ReadTxn | None = None
         self.load_at = b""
+        self.listing: LeaseRequest | None = None      # the request whose ids are being listed
         self.proposed: dict[int, Work] = {}      # by id of the batch, until it is in the log
         self.appended: deque[tuple[int, Work]] = deque()    # with its index, until it is applied
         self.liveness_slots = range(GATEWAY_LIVENESS, GATEWAY_LIVENESS + start.config.gateways)
@@ -190,6 +192,7 @@ class LeaseKeeper:
         self.lessor.reset()
         self.term = 0
         self.empty = False
+        self.listing = None
         self.appended.clear()
         if self.proposed:
             # Don't forward revocations to the next leader, which may keep these leases alive.
@@ -250,7 +253,7 @@ class LeaseKeeper:
             self.requests.keep(lambda request: request not in answered)
 
     def _answer(self, request: LeaseRequest) -> bool:
-        """Answer a request. Return False if it must wait for a lease checkpoint."""
+        """Answer a request. Return False if it must wait for a lease checkpoint or a listing."""
         now = self.loop.clock_us()
         lessor, ids = self.lessor, request.query.ids
         if request.kind == Frame.KEEP_ALIVE:
@@ -263,10 +266,20 @@ class LeaseKeeper:
                 return False
         elif request.kind == Frame.LEASE_TIMES:
             values = lessor.times(ids, now)
+        elif (listed := self._list_some(request)) is not None:
+            values = listed
         else:
-            values = lessor.clock.ids()
+            self.loop.turn_within(0)
+            return False
         self.requests.respond(request, LeaseAnswer(request.query.token, self.node.released, values))
         return True
+
+    def _list_some(self, request: LeaseRequest) -> bytes | None:
+        """Return all ids, or None if that takes more turns. Requests are served one by one."""
+        if self.listing not in self.requests.open:
+            self.listing = request
+            self.lessor.clock.start_listing()
+        return self.lessor.clock.list_some(LIST_STEPS) if request is self.listing else None
 
     def _propose(self, work: Work) -> None:
         self.proposals.add(None, work.batch)

@@ -5,6 +5,7 @@ from __future__ import annotations
 
 import random
 import struct
+from collections.abc import Callable
 
 import pytest
 
@@ -33,6 +34,13 @@ SECOND = 1_000_000
 TICK = 100_000
 ROW = struct.Struct("<QQqqQ")
 GRANTED, REVOKED, CHECKPOINTED = 1, 2, 3
+
+
+def listed(clock: LeaseClock, between_slices: Callable[[], object] = lambda: None) -> list[int]:
+    clock.start_listing()
+    while (found := clock.list_some(3)) is None:
+        between_slices()
+    return list(memoryview(found).cast("q"))
 
 
 def ids(*leases: int) -> bytes:
@@ -354,7 +362,7 @@ def test_loading_gives_each_lease_its_persisted_time_from_now() -> None:
     assert struct.unpack("<qq", lessor.times(ids(7), now)) == (33, 100), "old event ignored"
     assert struct.unpack("<qq", lessor.times(ids(8), now)) == (-1, 0)
     assert struct.unpack("<qq", lessor.times(ids(99), now)) == (5, 5)
-    assert list(struct.unpack("<29q", lessor.clock.ids()))[:3] == [9, 99, 7]
+    assert listed(lessor.clock)[:3] == [9, 99, 7]
 
 
 def test_nothing_is_due_before_loading_finishes_or_from_an_earlier_term() -> None:
@@ -385,5 +393,25 @@ def test_granting_and_revoking_many_ids_with_equal_low_bits() -> None:
             clock.on_events(rows((i + 1, gone, 50, 0, REVOKED)), 0, i)
             del live[gone]
     assert clock.count == len(live)
-    assert sorted(struct.unpack(f"<{len(live)}q", clock.ids())) == sorted(live)
+    assert sorted(listed(clock)) == sorted(live)
     clock.check()
+
+
+@pytest.mark.parametrize("seed", range(5))
+def test_a_listing_has_the_leases_of_its_start(seed: int) -> None:
+    clock, rng = LeaseClock(), random.Random(seed)
+    ttls: dict[int, int] = {}
+
+    def grant_and_revoke() -> None:
+        for lease in rng.sample(range(-200, 200), 20):
+            what = REVOKED if ttls.pop(lease, 0) else GRANTED
+            if what == GRANTED:
+                ttls[lease] = rng.randint(1, 1000)
+            clock.on_events(rows((1, lease, ttls.get(lease, 0), 0, what)), 0, 0)
+
+    grant_and_revoke()
+    for _ in range(4):
+        clock.start_listing()
+        assert clock.list_some(5) is None       # this one is abandoned
+        expected = sorted(ttls, key=lambda lease: (ttls[lease], lease % 2**64))
+        assert listed(clock, grant_and_revoke) == expected
