@@ -52,6 +52,8 @@ cdef struct Response:
 cdef class Slice:
     cdef vector[Event] events
     cdef vector[Hit] hits
+    cdef const Node *searched            # the last node whose hits were found while sending
+    cdef size_t read_hits                # the hits after these belong to that node
     cdef vector[Node *] touched          # nodes with hits, in the order of their first hit
     cdef vector[Response] responses      # the latest for each combination of flags
     cdef vector[Span] selected           # the events of the message being built
@@ -69,7 +71,8 @@ cdef class Slice:
                  int64_t compacted) except? -1 nogil
     cdef int add_stamp(self, const kv_store *ops, void *txn, const Record *rec,
                        Version *version) except? -1 nogil
-    cdef uint32_t first_hit(self, const Node *node, int64_t since, uint64_t *spent) noexcept
+    cdef int search_hits(self, Node *node, uint64_t *spent) except -1
+    cdef uint32_t first_hit(self, Node *node, int64_t since, uint64_t *spent) except? 0
     cdef Response *response(self, uint32_t hit, uint8_t flags, size_t head_n,
                             uint64_t *spent) except NULL
     cdef size_t select(self, uint32_t *hit, uint8_t flags, size_t head_n, uint64_t *spent) except? 0

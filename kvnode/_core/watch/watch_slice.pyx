@@ -13,24 +13,30 @@ Invariants:
 3. Fragments are cut where etcd cuts them. A part has at least one event, and as many as keep the
    whole message, including its fragment field, below fragment_bytes.
 4. A slice holds each stamp once. So does each message, in the first key of that revision.
+5. The hits grow with the events, not with events times nodes. If too many intervals overlap, their
+   nodes collect no more hits (hit_last is NO_HIT). Each of them searches the events when it is sent.
 """
 
 from libc.string cimport memcpy
 
-from kvnode._core.bytes.buf cimport kv_buf_clear, kv_buf_free, kv_buf_trim, kv_put_bytes
+from kvnode._core.bytes.buf cimport (
+    kv_buf_clear, kv_buf_free, kv_buf_trim, kv_put_bytes, kv_slice_cmp,
+)
 from kvnode._core.codec.watch_messages cimport put_watch_event
 from kvnode._core.http2.calls cimport shared_drop, shared_new
 from kvnode._core.mvcc.records cimport (
-    REC_NONE, REC_OK, REC_TOMBSTONE, finish_record, read_head,
+    REC_NONE, REC_OK, REC_TOMBSTONE, finish_record, key_of_kv, must, read_head,
 )
 from kvnode._core.mvcc.stamps cimport append_stamp
 from kvnode._core.watch.watch_group cimport (
-    W_FRAGMENT, W_NODELETE, W_NOPUT, W_PREV, W_STAMPS, W_VARIANTS,
+    NODE_FROM, NODE_KEY, W_FRAGMENT, W_NODELETE, W_NOPUT, W_PREV, W_STAMPS, W_VARIANTS,
 )
 
 cdef enum:
     BYTES_KEPT = 1 << 20     # larger buffers are freed between slices
     ITEMS_KEPT = 16384
+    HITS_PER_EVENT = 8       # a slice collects this many, and SPARE_HITS more
+    SPARE_HITS = 1 << 20
 
 
 cdef void clear_response(Response *r) noexcept:
@@ -45,6 +51,12 @@ cdef Span encode_event(kv_buf *out, bint deleted, kv_slice kv, kv_slice prev) no
     cdef size_t at = out.n
     put_watch_event(out, deleted, kv, prev if prev.n else kv_slice(NULL, 0))
     return Span(at, out.n - at)
+
+
+cdef kv_slice message_of(const kv_buf *encoded, const Version *version) noexcept nogil:
+    """Returns the version's KeyValue message."""
+    cdef const uint8_t *end = encoded.p + version.event.at + version.event.n
+    return kv_slice(end - version.kv_bytes, version.kv_bytes)
 
 
 cdef int read_before(const kv_store *ops, void *txn, const Record *rec, Record *before,
@@ -87,6 +99,7 @@ cdef class Slice:
         self.touched.clear()
         self.events.clear()
         self.hits.clear()
+        self.searched = NULL
         self.stamps.clear()
         self.selected.clear()
         if self.events.capacity() > ITEMS_KEPT or self.hits.capacity() > ITEMS_KEPT * 4:
@@ -126,6 +139,7 @@ cdef class Slice:
                 rc = self.add_stamp(ops, txn, &before, &event.prev)
         self.events.push_back(event)
         self.read_bytes = self.bytes.n
+        self.read_hits = self.hits.size()
         return rc
 
     cdef int add_stamp(self, const kv_store *ops, void *txn, const Record *rec,
@@ -144,6 +158,12 @@ cdef class Slice:
         cdef uint32_t hit = <uint32_t> self.hits.size()
         if hit == NO_HIT:
             raise MemoryError
+        if node.touched and node.hit_last == NO_HIT:
+            return 0
+        if node.touched and node.kind != NODE_KEY and (
+                hit > SPARE_HITS + HITS_PER_EVENT * self.events.size()):
+            node.hit_last = NO_HIT
+            return 0
         self.hits.push_back(Hit(<uint32_t> self.events.size(), NO_HIT))
         if node.touched:
             self.hits[node.hit_last].next = hit
@@ -157,8 +177,27 @@ cdef class Slice:
 
     # --- sending --------------------------------------------------------------------------------
 
-    cdef uint32_t first_hit(self, const Node *node, int64_t since, uint64_t *spent) noexcept:
+    cdef int search_hits(self, Node *node, uint64_t *spent) except -1:
+        """Finds the hits of a touched interval. They replace those of the last search."""
+        cdef kv_slice key
+        for i in range(self.responses.size()):
+            clear_response(&self.responses[i])
+        self.searched = node
+        self.hits.resize(self.read_hits)
+        node.hit_first = self.read_hits
+        for i in range(self.events.size()):
+            must(key_of_kv(message_of(&self.bytes, &self.events[i].kv), &key))
+            if kv_slice_cmp(key, node.key) >= 0 and (
+                    node.kind == NODE_FROM or kv_slice_cmp(key, node.end) < 0):
+                self.hits.push_back(Hit(i, self.hits.size() + 1))
+            spent[0] += 1 + key.n // WORK_BYTES
+        self.hits[self.hits.size() - 1].next = NO_HIT
+        return 0
+
+    cdef uint32_t first_hit(self, Node *node, int64_t since, uint64_t *spent) except? 0:
         """Returns the node's first hit at revision `since` or later, or NO_HIT."""
+        if node.hit_last == NO_HIT and node != self.searched:
+            self.search_hits(node, spent)
         cdef uint32_t hit = node.hit_first, steps = 0
         while hit != NO_HIT and self.events[self.hits[hit].event].main < since:
             hit = self.hits[hit].next
@@ -236,9 +275,9 @@ cdef class Slice:
 
     cdef void copy_version(self, const Version *version) noexcept:
         """Appends a KeyValue to `stamped`, with its stamp if the current message lacks that."""
-        cdef const uint8_t *end = self.bytes.p + version.event.at + version.event.n
+        cdef kv_slice kv = message_of(&self.bytes, version)
         cdef EncodedStamp *stamp = version.stamp
-        kv_put_bytes(&self.stamped, end - version.kv_bytes, version.kv_bytes)
+        kv_put_bytes(&self.stamped, kv.p, kv.n)
         if self.lacks_stamp(version):
             kv_put_bytes(&self.stamped, self.bytes.p + stamp.field.at, stamp.field.n)
             stamp.message = self.message

@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+import os
 import random
 
 import pytest
 
 from kvnode.proto import rpc_pb2
 from tests.oracle.watch import WatchSpec
+from tests.support.process import memory
 from tests.support.watching import Client, Site
 
 PREFIX = WatchSpec(b"a", b"b")
@@ -487,3 +489,18 @@ def test_random_histories(seed: int) -> None:
     for _ in range(250):
         chaos.step()
     chaos.finish()
+
+
+def test_overlapping_ranges_do_not_multiply_the_memory_of_a_revision() -> None:
+    site = Site(slice_work=1_000_000)
+    created(site, *(WatchSpec(b"a", b"b%d" % n, noput=True) for n in range(3000)))
+    client = created(site, PREFIX, PREFIX, WatchSpec(b"a0010", b"a0020"), WatchSpec(b"a0007"),
+                     WatchSpec(b"a2900", b"\0", prev_kv=True))
+    written = [b"a%04d" % (n * 7919 % 3000) for n in range(3000)]
+    site.write(*((key, b"v") for key in written))
+    before = memory([os.getpid()]).rss
+    while site.turn():
+        assert memory([os.getpid()]).rss - before < 40 << 20       # all hits would take 69 MiB
+    assert {r.watch_id: keys(r) for r in client.read()} == {
+        0: written, 1: written, 2: [key for key in written if b"a0010" <= key < b"a0020"],
+        3: [b"a0007"], 4: [key for key in written if key >= b"a2900"]}
