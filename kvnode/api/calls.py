@@ -18,6 +18,7 @@ from google.protobuf.message import DecodeError, Message
 
 from kvnode._core.http2.python_calls import PythonCall, PythonStreams
 from kvnode._core.shared import connection_errors
+from kvnode._core.shared.work import count_python_task
 from kvnode.api.errors import Refused, refusal
 from kvnode.api.node import Node
 from kvnode.api.service import RPCS
@@ -33,6 +34,7 @@ _tasks: set[asyncio.Task[Any]] = set()
 
 def spawn(work: Coroutine[Any, Any, Any]) -> asyncio.Task[Any]:
     """Start a task that works for one client. An exception in it does not end the process."""
+    count_python_task()
     task = asyncio.create_task(work)
     _tasks.add(task)        # the loop holds only a weak reference
     task.add_done_callback(_on_task_done)

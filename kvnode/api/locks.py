@@ -20,12 +20,13 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Sequence
-from contextlib import aclosing, asynccontextmanager, closing, suppress
+from contextlib import aclosing, asynccontextmanager, closing
 from typing import Any, NamedTuple
 
 from kvnode.api.calls import Reply, spawn
 from kvnode.api.errors import Refused
 from kvnode.api.http.site import AsyncCall, Caller, invoke
+from kvnode.api.pacing import wake_soon
 from kvnode.api.service import RPCS
 from kvnode.base.codes import Grpc
 from kvnode.base.errors import AppliedError
@@ -48,11 +49,18 @@ def handle(caller: Caller, method: str, request: Any, reply: Reply) -> None:
             return await getattr(Contender(caller, reply), method)(request)
         except Refused as refused:
             # etcd reports every error of these services as UNKNOWN.
-            raise Refused(Grpc.UNKNOWN, refused.text) from None
+            reply.finish(Grpc.UNKNOWN, refused.text)
+            return None
+
+    def on_done(done: asyncio.Task[Any]) -> None:
+        # A traceback refers back to its task. Such cycles make the garbage collector's pauses long.
+        reply.on_disconnect = lambda: None
+        if not done.cancelled():
+            reply.run(done.result)
 
     task = spawn(run())
-    reply.on_disconnect = task.cancel
-    task.add_done_callback(lambda _: None if task.cancelled() else reply.run(task.result))
+    reply.on_disconnect = lambda: wake_soon(task.cancel)
+    task.add_done_callback(on_done)
 
 
 def _first(name: bytes, order: str = "ASCEND") -> dict[str, Any]:
@@ -169,16 +177,20 @@ class Contender:
         entering = spawn(self._enter(request, value))
         try:
             yield await asyncio.shield(entering)
+            if not self.reply.open:     # the task's cancellation is still waiting for its turn
+                raise asyncio.CancelledError
         except BaseException:
             spawn(self._withdraw(entering, request.lease))
             raise
 
     async def _withdraw(self, entering: Awaitable[Place], callers_lease: int) -> None:
         """Carry out invariant 1. On failure the key expires with its lease."""
-        with suppress(Refused):
+        try:
             place = await entering
             if not (callers_lease and place.is_first):
                 await self.resign(electionpb.ResignRequest(leader=place.own))
+        except Refused as refused:
+            refused.__traceback__ = None    # it would form a cycle with `entering`
 
     async def _enter(self, request: Any, value: bytes) -> Place:
         """Put the contender's key, or read it if it exists. Also read the oldest key."""

@@ -17,6 +17,9 @@ cdef extern from * nogil:
     """
     uint64_t kv_work
 
+cdef enum:
+    WORK_TASK = 8192
+
 QUEUE_SHARE = QUEUE_WORK
 
 
@@ -32,3 +35,8 @@ cpdef uint64_t work_done() noexcept nogil:
 
 def count_python_call(size_t request_bytes):
     count_work(WORK_PYTHON + request_bytes // DECODED_PER_WORK)
+
+
+def count_python_task():
+    """Counts a task and its local calls in advance, because asyncio runs it outside any queue."""
+    count_work(WORK_TASK)

@@ -17,6 +17,7 @@ from kvnode._core.admission.memory_accounts import MemoryAccounts
 from kvnode._core.http2.python_calls import LocalCall
 from kvnode.api.errors import Refused
 from kvnode.api.node import Done, Facts
+from kvnode.api.pacing import wake_soon
 from kvnode.base.codes import Grpc
 from kvnode.base.config import Config
 from kvnode.base.sources import Peer
@@ -77,6 +78,7 @@ class AsyncCall:
         self.paused = self.interrupted = False
         self.status: tuple[Grpc, str] | None = None
         self.changed = asyncio.Event()
+        self.timer: asyncio.TimerHandle | None = None
         self.call = caller.open_local(
             path, self._on_message, self._on_end, metadata, user, peer, author)
         self.request_turn()
@@ -87,11 +89,11 @@ class AsyncCall:
         if self.queued > self.queue_bytes:
             self.paused = True
             self.call.pause()
-        self.changed.set()
+        wake_soon(self.changed.set)
 
     def _on_end(self, status: int, text: str) -> None:
         self.status = Grpc(status), text
-        self.changed.set()
+        wake_soon(self.changed.set)
 
     def send(self, message: bytes) -> None:
         self.call.send(message)
@@ -122,8 +124,15 @@ class AsyncCall:
         self.interrupted = True
         self.changed.set()
 
+    def interrupt_when(self, is_gone: Callable[[], bool]) -> None:
+        """Ask `is_gone` every CHECK_SECONDS, and call `interrupt` once it returns True."""
+        self.timer = asyncio.get_running_loop().call_later(
+            CHECK_SECONDS, lambda: self.interrupt() if is_gone() else self.interrupt_when(is_gone))
+
     def close(self) -> None:
         """Cancel the call unless it has ended."""
+        if self.timer:
+            self.timer.cancel()
         if self.status is None:
             self.call.cancel()
             self.request_turn()
@@ -133,33 +142,23 @@ class AsyncCall:
 async def invoke(
     caller: Caller, path: str, request: bytes, metadata: dict[str, str] | None = None,
     timeout: float | None = None, user: int = 0, peer: Peer = None, author: bytes = b"",
-    is_gone: Callable[[], bool] = lambda: False,
+    is_gone: Callable[[], bool] | None = None,
 ) -> bytes:
     """Call a unary RPC and return its response. Raises Refused, also after `timeout` seconds.
 
     The call is given up soon after `is_gone()` returns True, because a read can take minutes.
     """
-    timer: asyncio.TimerHandle
-
-    def check_client() -> None:
-        nonlocal timer
-        if is_gone():
-            call.interrupt()
-        timer = loop.call_later(CHECK_SECONDS, check_client)
-
-    loop = asyncio.get_running_loop()
     if timeout is not None and timeout < TIMEOUT_SECONDS_MIN:
         raise Refused(Grpc.DEADLINE_EXCEEDED, DEADLINE)
     with closing(AsyncCall(caller, path, metadata, user, peer=peer, author=author)) as call:
         call.send(request)
         call.half_close()
-        timer = loop.call_later(CHECK_SECONDS, check_client)
+        if is_gone:
+            call.interrupt_when(is_gone)
         try:
             response = await asyncio.wait_for(call.receive(), timeout)
         except TimeoutError:
             raise Refused(Grpc.DEADLINE_EXCEEDED, DEADLINE) from None
-        finally:
-            timer.cancel()
         await call.receive()    # the status, which follows the response immediately
     if response is None:
         raise Refused(Grpc.INTERNAL, "the call ended without a response")

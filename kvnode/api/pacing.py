@@ -1,0 +1,37 @@
+"""Spreads the steps of many tasks over turns. Callers: api/locks and api/http/site.
+
+One event can wake thousands of tasks: a connection closes, or a key that they all watch changes.
+asyncio would run them all before it reads from any other client.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections import OrderedDict
+from collections.abc import Callable
+
+WAKES_PER_TURN = 64     # a woken task runs for about 0.2 ms
+
+Wake = Callable[[], object]
+
+_waiting: dict[asyncio.AbstractEventLoop, OrderedDict[Wake, None]] = {}
+
+
+def wake_soon(wake: Wake) -> None:
+    """Call `wake`, such as a task's `cancel`, after those that wait already. It must not raise."""
+    loop = asyncio.get_running_loop()
+    if loop not in _waiting:
+        _waiting[loop] = OrderedDict()
+        loop.call_soon(_wake_some, loop)
+    _waiting[loop][wake] = None
+
+
+def _wake_some(loop: asyncio.AbstractEventLoop) -> None:
+    waiting = _waiting[loop]
+    for _ in range(min(len(waiting), WAKES_PER_TURN)):
+        wake = waiting.popitem(last=False)[0]
+        wake()
+    if waiting:
+        loop.call_soon(_wake_some, loop)
+    else:
+        del _waiting[loop]
