@@ -12,6 +12,8 @@ import subprocess
 import threading
 import time
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing
 from pathlib import Path
 
 import grpc
@@ -22,6 +24,9 @@ from kvnode.base.codes import Kind
 from kvnode.client.client import Client
 from kvnode.client.results import KeepAliveResult
 from kvnode.proto import rpc_pb2 as rpcpb
+from kvnode.server.consensus.leasing import LIST_STEPS
+from tests.oracle.requests import LeaseGrant
+from tests.support.binding import Binding
 from tests.support.cluster import Cluster, serving
 from tests.support.etcd import find, why_missing
 from tests.support.node import Node
@@ -99,6 +104,17 @@ def grant_all(node: Node, count: int, ttl: int) -> list[int]:
 def listed(node: Node) -> set[int]:
     with Client(node.endpoint, timeout=WAIT_SECONDS_MAX) as client:
         return {found.id for found in client.leases().leases}
+
+
+@pytest.mark.slow(seconds=8)
+def test_all_members_list_more_leases_than_fit_into_a_turn(cluster: Cluster) -> None:
+    leases = range(1, LIST_STEPS + 1)
+    with closing(Binding(cluster.leader().endpoint)) as binding:
+        binding.hello()
+        binding.request(*((n, Kind.LEASE_GRANT, 0, LeaseGrant(n, 600).encode()) for n in leases))
+        binding.answer(leases[-1])
+    with ThreadPoolExecutor() as pool:
+        assert all(found == set(leases) for found in pool.map(listed, cluster.nodes))
 
 
 @pytest.mark.slow
