@@ -14,7 +14,7 @@ Invariants:
    whole message, including its fragment field, below fragment_bytes.
 4. A slice holds each stamp once. So does each message, in the first key of that revision.
 5. The hits grow with the events, not with events times nodes. If too many intervals overlap, their
-   nodes collect no more hits (hit_last is NO_HIT). Each of them searches the events when it is sent.
+   nodes collect no more hits (hit_last is NO_HIT). Each searches the events when it is served.
 """
 
 from libc.string cimport memcpy
