@@ -2,20 +2,28 @@
 
 Invariants:
   1. A restore gets exactly the time or revision that was asked for, or is refused.
-  2. Among several timelines, only the one with both the highest number and the highest revision is
-     taken for the newest. If there is none, the user must give a name. No clock decides this.
+  2. Among several timelines, only one that `replaces` all others is taken for the newest. If there
+     is none, the user must give a name. A clock may cause that question, but never answers it.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, field
+from itertools import pairwise
 
 from kvnode.backup.archive import Archive, Backup
-from kvnode.backup.changes import Changes, last_file, list_timelines, number_of
+from kvnode.backup.changes import Changes, last_file, list_timelines
 from kvnode.backup.expiries import expired_names
 from kvnode.backup.job import source_of
-from kvnode.backup.periods import Period, Timeline, load_timelines, period_with, time_text
+from kvnode.backup.periods import (
+    Period,
+    Timeline,
+    load_timelines,
+    period_with,
+    time_text,
+    was_bumped,
+)
 from kvnode.backup.reading import SEE_LIST, NotArchivedError
 from kvnode.base.errors import CorruptionError
 from kvnode.base.folders import scratch
@@ -65,11 +73,10 @@ class RestorePoint:
             yield from self.period.reader.read(self.snapshot.revision + 1, self.revision)
 
 
-def highest_revision(archive: Archive) -> int:
+def highest_revision(archive: Archive, backups: list[Backup]) -> int:
     """Returns the highest revision of all backups and timelines, even if it can't be restored."""
     tails = (last_file(archive.storage, one) for one in list_timelines(archive.storage))
-    return max([0, *(one.revision for one in archive.backups()),
-                *(tail.last for tail in tails if tail)])
+    return max([0, *(one.revision for one in backups), *(tail.last for tail in tails if tail)])
 
 
 def _point_in(period: Period, revision: int, time_ms: int | None = None) -> RestorePoint:
@@ -83,15 +90,18 @@ def _point_in(period: Period, revision: int, time_ms: int | None = None) -> Rest
 
 
 def choose(
-    archive: Archive, name: str = "", revision: int = 0, time_ms: int | None = None
+    archive: Archive, name: str = "", revision: int = 0, time_ms: int | None = None,
+    listed: list[Backup] | None = None,
 ) -> RestorePoint:
     """Returns how to restore a revision or a time, or else the newest state.
 
     name: use only this timeline, or only this snapshot and the changes after it. It may have
         expired.
+    listed: the result of `archive.backups()`, if the caller has it.
     Errors: NotArchivedError, CorruptionError, NoKeyError, the storage's.
     """
-    listed = archive.backups()
+    listed = listed or archive.backups()
+    damaged = [one.name for one in listed if not one.cluster]
     backups = [one for one in listed if one.cluster]
     expired: set[str] = set()
     if name:
@@ -114,9 +124,11 @@ def choose(
         point = _at_revision(timelines, backups, revision)
     else:
         point = _newest(timelines, [one for one in backups if not one.timeline])
+        if not point.period and damaged and max(damaged) > point.snapshot.name.rpartition("-")[0]:
+            raise CorruptionError(f"backup {max(damaged)} seems to be the newest, but its manifest "
+                                  f"is damaged; for an older state, give {point.snapshot.name}")
     effect = _OLDER_USERS if point.period else "It may have been newer"
-    point.warnings += [f"the manifest of backup {one.name} is damaged. {effect}"
-                       for one in listed if not one.cluster]
+    point.warnings += [f"the manifest of backup {one} is damaged. {effect}" for one in damaged]
     return point
 
 
@@ -160,16 +172,24 @@ def _why_not(timelines: list[Timeline], time_ms: int) -> str:
 
 def _at_revision(timelines: list[Timeline], backups: list[Backup], revision: int) -> RestorePoint:
     periods = [period for one in timelines for period in one.periods]
-    if any(one.first <= revision <= one.last for one in periods):
-        return _point_in(period_with(periods, revision), revision)
     # A snapshot also has the history that the cluster had not compacted.
     holding = [one for one in backups if one.compacted <= revision <= one.revision]
+    doubt = f"several clusters or timelines have revision {revision}"
+    if any(one.first <= revision <= one.last for one in periods):
+        point = _point_in(period_with(periods, revision), revision)
+        if foreign := [one for one in holding
+                       if not one.timeline and one.cluster != point.snapshot.cluster]:
+            raise _ask(doubt, [point.snapshot, *foreign])
+        return point
     if not holding:
         raise NotArchivedError(f"no backup holds revision {revision}; `kvnode backup list` shows "
                                "which revisions each holds")
     clusters = {one.cluster for one in holding}
-    if len(clusters) > 1 or len({one.timeline for one in holding if one.timeline}) > 1:
-        raise _ask(f"several clusters or timelines have revision {revision}", holding)
+    names = {one.timeline for one in holding if one.timeline}
+    was_rewound = any(later.revision < one.revision and not (one.timeline and later.timeline)
+                      for one, later in pairwise(holding))
+    if len(clusters) > 1 or len(names) > 1 or was_rewound:
+        raise _ask(doubt, holding)
     return RestorePoint(holding[0], revision)
 
 
@@ -182,13 +202,18 @@ def _newest(timelines: list[Timeline], plain: list[Backup]) -> RestorePoint:
         return _newest_plain(plain)
     timeline = _newest_timeline(timelines, "several timelines could be the newest")
     if plain and timeline.snapshots:
-        backup, snapshot = plain[-1], timeline.snapshots[-1]
-        is_later, is_higher = backup.number >= snapshot.number, backup.revision > timeline.last
-        if is_later and is_higher:
+        snapshot, latest = timeline.snapshots[-1], plain[-1]
+        highest = max(reversed(plain), key=lambda one: one.revision)
+        doubt = "several backups could be the newest"
+        if highest.revision > timeline.last:
+            is_related = (highest.cluster == snapshot.cluster
+                          or was_bumped(timeline.last, highest.revision))
+            if highest.number < snapshot.number or not is_related:
+                raise _ask(doubt, [timeline, highest])
             return _newest_plain([one for one in plain if one.number >= snapshot.number])
-        fits_in = backup.cluster == snapshot.cluster and backup.revision >= snapshot.revision
-        if is_higher or (is_later and not fits_in):
-            raise _ask("several backups could be the newest", [timeline, backup])
+        fits_in = latest.cluster == snapshot.cluster and latest.revision >= snapshot.revision
+        if latest.number >= snapshot.number and not fits_in:
+            raise _ask(doubt, [timeline, latest])
     period = _last_period(timeline, timelines)
     point = _point_in(period, period.last)
     point.warnings += [_passed_over(one, timeline, "has later times") for one in timelines
@@ -198,10 +223,8 @@ def _newest(timelines: list[Timeline], plain: list[Backup]) -> RestorePoint:
 
 def _newest_timeline(timelines: list[Timeline], doubt: str) -> Timeline:
     *others, newest = timelines
-    for other in others:
-        # Equal revisions leave the number to decide: an idle cluster may begin a new timeline.
-        if number_of(other.name) == number_of(newest.name) or other.last > newest.last:
-            raise _ask(doubt, timelines)
+    if not all(map(newest.replaces, others)):
+        raise _ask(doubt, timelines)
     return newest
 
 

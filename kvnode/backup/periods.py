@@ -27,12 +27,14 @@ from kvnode.backup.changes import (
     in_order,
     list_files,
     list_timelines,
+    number_of,
     runs_of,
     tail_of,
 )
 from kvnode.backup.eras import eras_of, repeated_times
 from kvnode.backup.expiries import expired_names
 from kvnode.backup.reading import SEE_LIST, ChangeReader, NotArchivedError
+from kvnode.base.limits import REVISION_BUMP
 from kvnode.base.times import format_iso, from_ms
 
 
@@ -106,6 +108,21 @@ class Timeline:
         """The highest revision, whether or not it can be restored."""
         return max([self.tail.last if self.tail else 0, *(one.revision for one in self.snapshots)])
 
+    def replaces(self, other: Timeline) -> bool:
+        """Whether this timeline is newer by its number and its revision, and has the same origin.
+
+        Equal revisions leave the number to decide: an idle cluster may begin a new timeline.
+        """
+        if number_of(self.name) <= number_of(other.name) or self.last < other.last:
+            return False
+        if cluster_of(self.name) == cluster_of(other.name) or was_bumped(other.last, self.last):
+            return True
+        # A cluster with another ID must go on where the other has ended, and not run beside it.
+        if not self.periods:
+            return False
+        ended_ms = other.tail.end_ms if other.tail else 0
+        return self.periods[0].first >= other.last and self.periods[0].start_ms >= ended_ms
+
     def damage(self) -> list[str]:
         """Returns a sentence for each part that is missing."""
         if not self.snapshots:
@@ -114,6 +131,11 @@ class Timeline:
         return [missing_files(period) for period in self.periods if period.resumes] + [
             f"the change files that continue backup {one.name} are missing"
             for one in self.snapshots if one.name not in continued]
+
+
+def was_bumped(old_revision: int, new_revision: int) -> bool:
+    """Whether a revision is in a higher billion, as after a restore."""
+    return new_revision // REVISION_BUMP > old_revision // REVISION_BUMP
 
 
 def load_timelines(

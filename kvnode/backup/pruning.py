@@ -6,15 +6,15 @@ snapshots before the base expire, and with them the changes that lead to it:
     snapshots    A ------- B ------- C ---|--- D ------- now
                  expired   expired   base |<-- --keep -->|
 
-A timeline that has ended before that time expires as a whole.
+A timeline that has ended before that time expires as a whole, if another one replaces it.
 
 The archiver calls `expire`, which takes these off the list, and removes them a day later. Each
 call decides anew, so a corrected flag or clock brings them back. `prune` removes them at once.
 
 Invariants:
   1. Every time within `keep` that could be restored still can, even if one clock is wrong.
-  2. The newest state never expires, and nor does a backup that belongs to no timeline.
-  3. A snapshot is removed only if the next one has just been read, or with its whole timeline.
+  2. No state expires that could be the newest, and nor does a backup that belongs to no timeline.
+  3. A snapshot is removed only if a newer one has just been read.
   4. An interruption, or a second pruner, leaves every listed period whole.
 """
 
@@ -31,7 +31,7 @@ from kvnode.backup.clocks import Clocks
 from kvnode.backup.expiries import Expiry, expired_names, list_expiries
 from kvnode.backup.periods import Timeline, load_timelines
 from kvnode.backup.storage import Storage
-from kvnode.base.errors import CorruptionError
+from kvnode.base.errors import CorruptionError, DiskError
 
 GRACE_MS = 86_400_000
 _REMOVED_AT_ONCE = 1000
@@ -43,6 +43,8 @@ class Expired(NamedTuple):
 
     timeline: Timeline
     snapshot: Backup | None = None
+    replaced_by: Backup | None = None
+    """For a whole timeline: the newest snapshot of a timeline that replaces it."""
 
     @property
     def name(self) -> str:
@@ -62,12 +64,12 @@ def find_expired(
 ) -> list[Expired]:
     """Returns what the last `keep_ms` don't need. `current` is the caller's own timeline, or ""."""
     cutoff_ms = min(now) - keep_ms
-    in_use = _maybe_in_use(timelines, current)
     expired = []
     for timeline in timelines:
         expired += [Expired(timeline, one) for one in _before_base(timeline, cutoff_ms, now)]
-        if timeline.name not in in_use and _last_written_ms(timeline) <= cutoff_ms:
-            expired.append(Expired(timeline))
+        newer = [one for one in timelines if one.periods and one.replaces(timeline)]
+        if newer and timeline.name != current and _last_written_ms(timeline) <= cutoff_ms:
+            expired.append(Expired(timeline, replaced_by=newer[-1].snapshots[-1]))
     return expired
 
 
@@ -92,16 +94,6 @@ def _last_written_ms(timeline: Timeline) -> int:
     return max(times)
 
 
-def _maybe_in_use(timelines: list[Timeline], current: str) -> set[str]:
-    """Returns the timelines that may have the newest state, however old they are."""
-    restorable = [timeline for timeline in timelines if timeline.periods]
-    if not restorable:
-        return {timeline.name for timeline in timelines}
-    highest_numbers = timelines[timelines.index(restorable[-1]) :]
-    highest_revision = max(restorable, key=lambda timeline: timeline.last)
-    return {current or highest_revision.name, *(timeline.name for timeline in highest_numbers)}
-
-
 # --- acting ---------------------------------------------------------------------------------------
 
 
@@ -118,12 +110,19 @@ def expire(archive: Archive, current: str, keep_ms: int, now: Clocks) -> Iterato
     # An expiry from the future was dated by a wrong clock, so its day begins again.
     since_ms = {one.name: one.time_ms for one in list_expiries(storage)
                 if one.time_ms <= max(now) + GRACE_MS}
+    # Neither step may prevent the other: a full volume stops the first, and damage the second.
+    failure = None
+    try:
+        for one in expired:
+            if one.name not in since_ms:
+                storage.write(Expiry(one.name, max(now)).path, b"")
+                yield f"{one} has expired; for one day, a longer --keep brings it back"
+    except (DiskError, OSError) as error:
+        failure = error
     yield from _remove(archive, [one for one in expired if one.name in since_ms
                                  and since_ms[one.name] + GRACE_MS <= min(now)])
-    for one in expired:
-        if one.name not in since_ms:
-            storage.write(Expiry(one.name, max(now)).path, b"")
-            yield f"{one} has expired; for one day, a longer --keep brings it back"
+    if failure:
+        raise failure
 
 
 def prune(archive: Archive, keep_ms: int, now: Clocks, dry_run: bool = False) -> Iterator[str]:
@@ -156,14 +155,15 @@ def _bring_back(storage: Storage, expired: list[Expired]) -> Iterator[str]:
 def _remove(archive: Archive, expired: list[Expired]) -> Iterator[str]:
     """Removes snapshots before their changes, so that no listed period lacks a file."""
     storage, names = archive.storage, {one.name for one in expired}
+    replaced_by = {one.name: one.replaced_by for one in expired}
     for timeline in {one.timeline.name: one.timeline for one in expired}.values():
-        if timeline.name in names:
+        if successor := replaced_by.get(timeline.name):
             old, kept_revision = timeline.snapshots, timeline.last + 1
         else:
             old = list(takewhile(lambda one: one.name in names, timeline.snapshots))
             successor = timeline.snapshots[len(old)]
-            _check_successor(archive, successor)
             kept_revision = successor.revision
+        _check_successor(archive, successor)
         for snapshot in old:
             archive.remove(snapshot)
             yield f"{Expired(timeline, snapshot)} is removed"

@@ -331,11 +331,15 @@ def restore(args: Args) -> None:
     if isinstance(args.at, int) and args.at < 1:
         raise Fault(f"there is no revision {args.at}: revisions start at 1", EXIT_ARGS)
     archive = open_archive(args)
-    point = (choose(archive, name, time_ms=to_ms(args.at)) if isinstance(args.at, datetime)
-             else choose(archive, name, args.at or 0))
+    listed = archive.backups()
+    if isinstance(args.at, datetime):
+        point = choose(archive, name, time_ms=to_ms(args.at), listed=listed)
+    else:
+        point = choose(archive, name, args.at or 0, listed=listed)
     if args.bump_revision is None:
         # Clients may have seen any revision of any timeline.
-        args.bump_revision = max(highest_revision(archive) - point.revision, 0) + REVISION_BUMP
+        highest = highest_revision(archive, listed)
+        args.bump_revision = max(highest - point.revision, 0) + REVISION_BUMP
     _restore_point(args, archive, point)
 
 

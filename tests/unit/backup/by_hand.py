@@ -85,9 +85,9 @@ def add_changes(
 
 def add_snapshot(
     archive: Archive, revision: int, time_ms: int, timeline: str = TIMELINE, own_ms: int = 0,
-    data: bytes = b"x",
+    data: bytes = b"x", compacted: int = 0,
 ) -> Backup:
     """`own_ms` is the time by the archiver's clock, if that differs from the node's."""
     return archive.add(io.BytesIO(data), Backup(
-        (own_ms or time_ms) // 1000, cluster_of(timeline) or "c", revision, revision, 0, len(data),
-        "3.7.0", timeline=timeline, time_ms=time_ms, latest_ms=max(time_ms, own_ms)))
+        (own_ms or time_ms) // 1000, cluster_of(timeline) or "c", revision, compacted or revision,
+        0, len(data), "3.7.0", timeline=timeline, time_ms=time_ms, latest_ms=max(time_ms, own_ms)))

@@ -25,11 +25,11 @@ from kvnode.backup.expiries import expired_names
 from kvnode.backup.reading import NotArchivedError
 from kvnode.backup.resuming import Fingerprints, Resumer
 from kvnode.base.errors import CorruptionError, StoreReplacedError, UnavailableError
+from kvnode.base.limits import REVISION_BUMP
 from tests.unit.backup.by_hand import Killed, MemoryStorage, add_snapshot, events_at, kill
 
 MINUTE, DAY = 60_000, 86_400_000
 KEEP = 3 * DAY
-BUMP = 1000
 REFUSED = NotArchivedError, CorruptionError
 
 
@@ -104,14 +104,15 @@ class World:
     def fail_over(self, site: Site) -> None:
         """A standby that lags takes over. kvnode raises the revision, and etcd does not."""
         revision = self.rng.choice(list(site.writes)[-3:])
-        bump = self.rng.choice([BUMP, BUMP, 1])
+        bump = self.rng.choice([REVISION_BUMP, REVISION_BUMP, 1])
         self.add_site(site.cluster, revision + bump, site.writes[revision].state)
 
     def restore(self, site: Site) -> None:
         with suppress(*REFUSED):
             state = self.check(choose(self.archive))
             cluster = f"{self.rng.getrandbits(16):x}"
-            self.add_site(cluster, highest_revision(self.archive) + BUMP, state)
+            highest = highest_revision(self.archive, self.archive.backups())
+            self.add_site(cluster, highest + REVISION_BUMP, state)
 
     def follow(self, site: Site) -> None:
         """Archives all writes. Sometimes a second archiver writes some of them again."""
@@ -209,8 +210,7 @@ class World:
             return
         self.check(point)
         assert point.snapshot.timeline == max(self.archived)
-        listed = {one.timeline for one in self.archive.backups()} - expired_names(self.storage)
-        assert point.revision == max(max(self.archived[one]) for one in listed)
+        assert point.revision == max(max(self.archived[one]) for one in self.first_snapshot)
 
     def check_the_past(self) -> None:
         timeline = self.rng.choice(list(self.first_snapshot)[-3:])

@@ -62,8 +62,9 @@ class Script:
         """Chooses the timeline of the next commands. Without one, snapshots are plain backups."""
         self.current = name
 
-    def snapshot(self, revision: str, time: str, own: str = "") -> None:
-        made = add_snapshot(self.archive, int(revision), ms(time), self.current, ms(own or time))
+    def snapshot(self, revision: str, time: str, own: str = "", compacted: str = "0") -> None:
+        made = add_snapshot(self.archive, int(revision), ms(time), self.current, ms(own or time),
+                            compacted=int(compacted))
         self.names[f"S{len(self.names) + 1}"] = made.name
 
     def file(self, first: str, *times: str) -> None:
