@@ -31,7 +31,7 @@ from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, Metri
 from kvnode.backup import capture, job
 from kvnode.backup.archive import Archive, Backup, PlainTextError
 from kvnode.backup.capture import ChangeCapture, Probe, WatchClient
-from kvnode.backup.changes import cluster_of, list_files, list_timelines, runs_of
+from kvnode.backup.changes import cluster_of, list_runs, list_timelines
 from kvnode.backup.clocks import Clocks, now_ms, storage_ms
 from kvnode.backup.merging import HOUR_MS, merge, remove_merged
 from kvnode.backup.periods import snapshots_of
@@ -212,8 +212,7 @@ class Archiver:
     async def _leads_on(self, snapshot: Backup, since: int) -> bool:
         """Whether a snapshot is still there, and all stored changes after the revision `since`."""
         stored = self._stored.revision
-        runs = runs_of(await in_thread(
-            partial(list_files, self._archive.storage, snapshot.timeline, since)))
+        runs = await in_thread(partial(list_runs, self._archive.storage, snapshot.timeline, since))
         if runs and self._capture and self._capture.tail.timeline == snapshot.timeline:
             self._capture.archived = runs[-1].last
         if not any(run.continues(since) and run.last >= stored for run in runs):

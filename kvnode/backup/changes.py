@@ -21,11 +21,13 @@ Invariants:
 
 from __future__ import annotations
 
+import io
 import re
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass
 from typing import NamedTuple
 
+from kvnode._core.codec.changes import whole_fields_size
 from kvnode.backup.archive import TIMELINE, Archive
 from kvnode.backup.packing import SUFFIX
 from kvnode.backup.storage import Storage
@@ -159,9 +161,21 @@ def list_files(storage: Storage, timeline: str, since: int = 0) -> list[ChangeFi
     return sorted(files)
 
 
-def last_file(storage: Storage, timeline: str) -> ChangeFile | None:
-    """Returns the timeline's *tail*, the file with its newest revision, if it has any file."""
-    return tail_of(_scan_both(storage, timeline, 0))
+def list_runs(storage: Storage, timeline: str, since: int) -> list[Run]:
+    """Returns the runs that reach the revision `since`. To save memory, they have no `files`."""
+    spans: list[ChangeFile] = []        # Each stands for all files of a run.
+    for file in _scan_both(storage, timeline, since):
+        spans = [file._replace(first=run.first, last=run.last) for run in runs_of([*spans, file])]
+    return [Run(span.first, span.last, []) for span in spans]
+
+
+def last_file(storage: Storage, timeline: str, reached: int = 0) -> ChangeFile | None:
+    """Returns the timeline's *tail*, the file with its newest revision, if it has any file.
+
+    reached: a revision that the timeline probably has. It shortens the listing.
+    """
+    tail = tail_of(_scan_both(storage, timeline, reached))
+    return last_file(storage, timeline) if reached and not tail else tail
 
 
 def tail_of(files: Iterable[ChangeFile]) -> ChangeFile | None:
@@ -242,16 +256,41 @@ def write_changes(
 
 
 def decode_changes(archive: Archive, file: ChangeFile, stored: bytes) -> Changes:
-    """Checks and unpacks the stored bytes of a small file.
+    """Checks and unpacks the stored bytes of a small file. Errors: those of `decode_pieces`."""
+    data, leases = io.BytesIO(), {}
+    for piece in decode_pieces(archive, file, stored):
+        data.write(piece.data)
+        leases.update(piece.leases)
+    return Changes(file, file.first, file.last, data.getvalue(), leases)
+
+
+def decode_pieces(archive: Archive, file: ChangeFile, stored: bytes) -> Iterator[Changes]:
+    """Yields a small file in pieces, up to the first damage. A revision may span several.
 
     Errors: CorruptionError, NewerFormatError, NoKeyError.
     """
-    data = archive.files.unpack(file.name, stored, DATA_BYTES_MAX)
+    pending, is_first = bytearray(), True
     try:
-        head = _Head.decode(data)
+        for unpacked in archive.files.unpack(file.name, stored, DATA_BYTES_MAX):
+            pending += unpacked
+            size = whole_fields_size(pending)
+            data = bytes(memoryview(pending)[:size])
+            del pending[:size]
+            head = _Head.decode(data)
+            if is_first:
+                _check_head(file, head)
+                is_first = False
+            leases = {one.id: one.ttl for one in head.leases}
+            yield Changes(file, file.first, file.last, data, leases)
+        if pending:
+            raise DecodeError("its last field is unknown or incomplete")
     except DecodeError as error:
         raise CorruptionError(f"this file is malformed ({error})", file.name) from None
+
+
+def _check_head(file: ChangeFile, head: _Head) -> None:
+    if not head.format:
+        raise DecodeError("it does not begin with its format")
     require_format(file.name, head.format, FORMAT)
     if head.label != file.name.rpartition("-")[0]:
         raise CorruptionError("this file was stored under another name", file.name)
-    return Changes(file, file.first, file.last, data, {one.id: one.ttl for one in head.leases})

@@ -18,6 +18,7 @@ from __future__ import annotations
 import hashlib
 import struct
 import sys
+from collections.abc import Iterator
 
 from kvnode.backup.encryption import AgeKeys
 from kvnode.backup.storage import Storage
@@ -33,6 +34,7 @@ SUFFIX = r"-[0-9a-f]{64}\.zst(?:\.age)?"
 """A regular expression for what follows the stem in a file's name."""
 FREE_BYTES = MIB
 RATIO_MAX = 100
+PIECE_BYTES = MIB // 4
 _SKIPPABLE_FRAME = 0x184D2A50       # RFC 8878, section 3.1.2
 
 
@@ -84,19 +86,22 @@ class PackedFiles:
 
         Errors: FileNotFoundError, CorruptionError, NoKeyError.
         """
-        return self.unpack(name, self.storage.read(name), bytes_max)
+        return b"".join(self.unpack(name, self.storage.read(name), bytes_max))
 
-    def unpack(self, name: str, stored: bytes, bytes_max: int) -> bytes:
-        """Like `read`, for bytes that have already been fetched."""
+    def unpack(self, name: str, stored: bytes, bytes_max: int) -> Iterator[bytes]:
+        """Like `read`, for bytes that have already been fetched. Yields PIECE_BYTES at a time."""
         check_sum(name, stored)
         if is_encrypted(name):
             stored = self.keys.decrypt(stored, name)
-        bytes_max = min(bytes_max, _expanded_bytes_max(stored))
+        bytes_left = min(bytes_max, _expanded_bytes_max(stored))
         decompressor = zstd.ZstdDecompressor()
-        try:
-            data: bytes = decompressor.decompress(stored, bytes_max + 1)
-        except zstd.ZstdError as error:
-            raise CorruptionError(f"this file cannot be decompressed ({error})", name) from None
-        if len(data) > bytes_max or not decompressor.eof:
-            raise CorruptionError("this file is too large, or incomplete", name)
-        return data
+        while not decompressor.eof:
+            try:
+                piece = decompressor.decompress(stored, PIECE_BYTES)
+            except zstd.ZstdError as error:
+                raise CorruptionError(f"this file cannot be decompressed ({error})", name) from None
+            stored = b""        # The decompressor keeps the rest.
+            bytes_left -= len(piece)
+            if bytes_left < 0 or not (piece or decompressor.eof):
+                raise CorruptionError("this file is too large, or incomplete", name)
+            yield piece

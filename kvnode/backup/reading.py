@@ -8,11 +8,12 @@ Invariants:
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
+from functools import partial
 
 from kvnode._core.codec.changes import checksum_at
 from kvnode.backup.archive import Archive
-from kvnode.backup.changes import ChangeFile, Changes, decode_changes, list_files
+from kvnode.backup.changes import ChangeFile, Changes, decode_changes, decode_pieces, list_files
 from kvnode.backup.fetching import fetch_ahead
 from kvnode.backup.merging import Stored, decode_merged
 from kvnode.backup.packing import check_sum, is_encrypted
@@ -38,7 +39,8 @@ class ChangeReader:
         """Yields the revisions `first` to `last`, one small file at a time."""
         before = None
         for changes in self._decode(first, last, backward=False):
-            _compare(before, changes)
+            if before:
+                _compare(before.file, [before], changes.file, [changes])
             if changes.first <= first <= min(changes.last, last):
                 yield changes._replace(first=first, last=min(changes.last, last))
                 first, before = changes.last + 1, changes
@@ -49,7 +51,8 @@ class ChangeReader:
         """Like `read`, but begins with the newest file."""
         after = None
         for changes in self._decode(first, last, backward=True):
-            _compare(after, changes)
+            if after:
+                _compare(after.file, [after], changes.file, [changes])
             if max(changes.first, first) <= last <= changes.last:
                 yield changes._replace(first=max(changes.first, first), last=last)
                 last, after = changes.first - 1, changes
@@ -58,17 +61,21 @@ class ChangeReader:
 
     def verify(self, first: int, last: int) -> bool:
         """Returns False if it could check only the checksums, because there is no private key."""
-        before, is_readable = None, True
+        pieces = partial(decode_pieces, self._archive)      # A whole file may be very large.
+        before: Stored | None = None
+        is_readable = True
         for file, stored in self._fetch(first, last, backward=False):
             check_sum(file.name, stored)
             for small, data in _small_files(file, stored):
                 if is_encrypted(small.name) and not self._archive.keys.decrypts:
                     is_readable = False
                     continue
-                changes = decode_changes(self._archive, small, data)
-                _compare(before, changes)
-                if before is None or changes.last > before.last:
-                    before = changes
+                for _ in pieces(small, data):
+                    pass
+                if before:
+                    _compare(before[0], pieces(*before), small, pieces(small, data))
+                if before is None or small.last > before[0].last:
+                    before = small, data
             if file.first <= first:
                 first = max(first, file.last + 1)
         if first <= last:
@@ -114,14 +121,23 @@ def _select(files: list[ChangeFile], first: int, last: int, backward: bool) -> l
     return sorted(distinct.values(), key=lambda file: -file.last if backward else file.first)
 
 
-def _compare(one: Changes | None, other: Changes) -> None:
+def _compare(
+    one: ChangeFile, pieces: Iterable[Changes], other: ChangeFile, other_pieces: Iterable[Changes]
+) -> None:
     """Checks the last revision that both files have, if they overlap. Errors: CorruptionError."""
-    if one is None or one.last < other.first or other.last < one.first:
+    if one.last < other.first or other.last < one.first:
         return
     revision = min(one.last, other.last)
-    if checksum_at(one.data, revision) != checksum_at(other.data, revision):
-        raise CorruptionError(f"this file and {one.file.name} disagree about revision {revision}: "
-                              "two clusters with the same ID have written them", other.file.name)
+    if _checksum(pieces, revision) != _checksum(other_pieces, revision):
+        raise CorruptionError(f"this file and {one.name} disagree about revision {revision}: "
+                              "two clusters with the same ID have written them", other.name)
+
+
+def _checksum(pieces: Iterable[Changes], revision: int) -> int:
+    checksum = 0
+    for piece in pieces:
+        checksum = checksum_at(piece.data, revision, checksum)
+    return checksum
 
 
 def _removed(revision: int) -> NotArchivedError:

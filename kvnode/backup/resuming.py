@@ -39,20 +39,22 @@ class Resumer:
         It tries the cluster's newest timeline, and then its own. So two sites with one cluster ID
         each keep their timeline. Errors: the storage's.
         """
-        storage = self._archive.storage
-        known = list_timelines(storage)
-        while known and last_file(storage, known[-1]) is None:      # It is just being created.
+        known = list_timelines(self._archive.storage)
+        while known and self._tail(known[-1]) is None:      # It is just being created.
             known.pop()
         own = [self._own[0].timeline] if self._own else []
         newest = [one for one in known if cluster_of(one) == cluster][-1:]
         for timeline in newest + own:
             is_open = cluster_of(timeline) == cluster and timeline not in self._ended
-            if is_open and (tail := last_file(storage, timeline)):
+            if is_open and (tail := self._tail(timeline)):
                 return tail
         # A name is never used again, even if only its snapshots are left.
         with_snapshot = [one.timeline for one in self._archive.backups() if one.timeline]
         number = max(map(number_of, [*known, *own, *self._ended, *with_snapshot]), default=0) + 1
         return ChangeFile(f"{number:04}-{cluster}", revision, revision, 0, 0, 0)
+
+    def _tail(self, timeline: str) -> ChangeFile | None:
+        return last_file(self._archive.storage, timeline, self._own[0].last if self._own else 0)
 
     def compare(self, tail: ChangeFile, found: Fingerprints, has_stamps: bool) -> None:
         """Checks the cluster's events of the revision `tail.last`. Errors: StoreReplacedError."""

@@ -9,12 +9,12 @@ Invariants:
 3. The times of what `take` returns neither step back nor leap forward.
 """
 
-from libc.stdint cimport int64_t, uint8_t, uint32_t
+from libc.stdint cimport int64_t, uint8_t, uint32_t, uint64_t
 from libc.string cimport memmove, memset
 
 from kvnode._core.bytes.buf cimport (
-    kv_buf, kv_buf_clear, kv_buf_free, kv_buf_trim, kv_put_bytes, kv_put_u8, kv_put_varint,
-    kv_slice, kv_store_be64,
+    kv_buf, kv_buf_clear, kv_buf_free, kv_buf_trim, kv_get_u8, kv_get_varint, kv_put_bytes,
+    kv_put_u8, kv_put_varint, kv_rd, kv_slice, kv_store_be64,
 )
 from kvnode._core.bytes.crc cimport kv_crc32c, kv_crc_init
 from kvnode._core.bytes.protobuf_fields cimport (
@@ -24,15 +24,19 @@ from kvnode._core.bytes.protobuf_fields cimport (
 from kvnode._core.bytes.slices cimport bytes_of, slice_of
 
 from kvnode.base.errors import DecodeError, StoreReplacedError, UnavailableError
-from kvnode.base.limits import CLOCK_LEAP_MS
+from kvnode.base.limits import CLOCK_LEAP_MS, RESPONSE_BYTES_MAX
 
 kv_crc_init()
 
 cdef int64_t leap_ms = CLOCK_LEAP_MS
 
 cdef enum:
+    FORMAT = 1
+    LABEL = 2
+    LEASES = 3
     EVENTS = 11
     STAMP = 1000
+    FIELD_HEAD_BYTES_MAX = 11  # a tag of one byte, and a varint
     SPARE_BYTES = 16 << 20     # of a buffer that one large revision has grown
 
 cdef struct Parts:
@@ -102,12 +106,41 @@ cdef uint32_t add_contents(uint32_t crc, const Parts *parts) noexcept nogil:
     return kv_crc32c(crc, parts.value.p, parts.value.n)
 
 
-def checksum_at(bytes data not None, int64_t revision):
-    """Returns a checksum of one revision's events, without their stamps. Errors: DecodeError."""
+cdef bint is_known(uint32_t tag) noexcept nogil:
+    return tag in (FORMAT << 3, LABEL << 3 | 2, LEASES << 3 | 2, EVENTS << 3 | 2)
+
+
+def whole_fields_size(bytearray data not None):
+    """Returns the bytes of the whole, known fields at the start of a change file's data.
+
+    0 means that the first field needs more data.
+    Errors: DecodeError if no further data can make it valid, or if an event is malformed.
+    """
+    cdef const uint8_t *start = data
+    cdef Fields message = fields_of(start, len(data))
+    cdef kv_rd head = message.r
+    cdef Change change
+    cdef size_t size = 0
+    cdef uint8_t tag
+    cdef uint64_t length
+    while next_field(&message) and is_known(message.tag):
+        size = message.r.p - start
+    if not size and len(data) >= FIELD_HEAD_BYTES_MAX:
+        tag = kv_get_u8(&head)
+        length = kv_get_varint(&head)
+        if not is_known(tag) or not head.end - head.p < <object>length <= RESPONSE_BYTES_MAX:
+            raise DecodeError("a field is unknown, or has a wrong length")
+    message = fields_of(start, size)
+    while next_change(&message, &change):
+        pass
+    return size
+
+
+def checksum_at(bytes data not None, int64_t revision, uint32_t crc):
+    """Adds one revision's events to a checksum, without their stamps. Errors: DecodeError."""
     cdef Fields message = fields_of(slice_of(data).p, len(data))
     cdef Change change
     cdef Parts parts
-    cdef uint32_t crc = 0
     while next_change(&message, &change) and change.revision <= revision:
         if change.revision == revision:
             parts = parts_of(&change)

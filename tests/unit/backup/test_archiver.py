@@ -322,7 +322,7 @@ def test_the_drill_compares_with_the_cluster(
         unpack = type(archive.files).unpack
         with monkeypatch.context() as patch:
             patch.setattr(type(archive.files), "unpack",
-                          lambda *all: unpack(*all).replace(b"right", b"wrong")
+                          lambda *all: [b"".join(unpack(*all)).replace(b"right", b"wrong")]
                           if "changes" in all[1] else unpack(*all))
             assert kvnode(archive, "verify", "--against", url) == 1
             assert "differs from the cluster" in capfd.readouterr().err

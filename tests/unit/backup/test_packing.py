@@ -4,16 +4,34 @@ from __future__ import annotations
 
 import hashlib
 import tracemalloc
+from collections.abc import Iterator
+from contextlib import contextmanager
 from pathlib import Path
 
 import pytest
 from pyrage import x25519
 
+from kvnode.backup.archive import Archive
+from kvnode.backup.changes import ChangeFile, write_changes
 from kvnode.backup.encryption import AgeKeys
 from kvnode.backup.packing import FREE_BYTES, PackedFiles, zstd
+from kvnode.backup.reading import ChangeReader
 from kvnode.backup.storage import Folder
 from kvnode.base.errors import CallerError, CorruptionError
 from kvnode.base.limits import MIB
+from tests.unit.backup.by_hand import TIMELINE, MemoryStorage, add_changes, events_at
+
+FILE = ChangeFile(TIMELINE, 1, 3, 1, 1, 0)
+
+
+@contextmanager
+def little_memory() -> Iterator[None]:
+    tracemalloc.start()
+    try:
+        yield
+        assert tracemalloc.get_traced_memory()[1] < 8 * MIB
+    finally:
+        tracemalloc.stop()
 
 
 @pytest.fixture
@@ -30,13 +48,40 @@ def test_a_bomb_is_refused_early(tmp_path: Path, keys: AgeKeys, extension: str) 
         stored = keys.encrypt(stored)
     name = f"a-{hashlib.sha256(stored).hexdigest()}{extension}"
     (tmp_path / name).write_bytes(stored)
-    tracemalloc.start()
-    try:
-        with pytest.raises(CorruptionError, match="too large"):
-            PackedFiles(Folder(str(tmp_path)), keys).read(name, 1 << 31)
-        assert tracemalloc.get_traced_memory()[1] < 8 * MIB
-    finally:
-        tracemalloc.stop()
+    with little_memory(), pytest.raises(CorruptionError, match="too large"):
+        PackedFiles(Folder(str(tmp_path)), keys).read(name, 1 << 31)
+
+
+@pytest.mark.parametrize(
+    "damage", [b"\0", b"\x5a\0", b"\x5a\xff\xff\xff\xff\x07", b"\x22\xff\xff\xff\x07", b"\xff"],
+    ids=["zeros", "empty events", "a huge event", "an unknown field", "an endless tag"])
+def test_reading_stops_at_the_first_damage(damage: bytes) -> None:
+    archive = Archive(MemoryStorage())
+    file = write_changes(archive, FILE, events_at(1, [1]) + damage * (16 * MIB // len(damage)), {})
+    with little_memory(), pytest.raises(CorruptionError, match="malformed"):
+        list(ChangeReader(archive, TIMELINE, [file]).read(1, 3))
+
+
+def test_verify_holds_no_whole_file() -> None:
+    archive = Archive(MemoryStorage())
+    files = [add_changes(archive, first, [1] * 160, value=bytes(100_000)) for first in (1, 9)]
+    other = add_changes(archive, 160, [1])
+    with little_memory():
+        assert ChangeReader(archive, TIMELINE, files).verify(1, 168)
+        with pytest.raises(CorruptionError, match="disagree about revision 160"):
+            ChangeReader(archive, TIMELINE, [*files, other]).verify(1, 168)
+
+
+@pytest.mark.parametrize("piece_bytes", [100, 101, 102, 103, 400])
+def test_a_piece_may_end_anywhere(piece_bytes: int, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("kvnode.backup.packing.PIECE_BYTES", piece_bytes)
+    archive, leases = Archive(MemoryStorage()), {id: id * 10 for id in range(1, 40)}
+    events = events_at(1, [1] * 3, bytes(200))
+    whole, cut = (write_changes(archive, FILE, data, leases) for data in (events, events[:-1]))
+    (changes,) = ChangeReader(archive, TIMELINE, [whole]).read(1, 3)
+    assert changes.data.endswith(events) and changes.leases == leases
+    with pytest.raises(CorruptionError, match="malformed"):
+        ChangeReader(archive, TIMELINE, [cut]).verify(1, 3)
 
 
 @pytest.mark.parametrize("size", [0, FREE_BYTES, FREE_BYTES + 5555, 16 * MIB + 1])
