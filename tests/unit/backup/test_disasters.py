@@ -17,13 +17,15 @@ import pytest
 
 from kvnode import put
 from kvnode.backup.archive import Archive
+from kvnode.backup.clocks import storage_ms
 from kvnode.backup.periods import list_periods, time_text
 from kvnode.backup.reading import NotArchivedError
 from kvnode.backup.storage import Folder, open_storage
 from kvnode.cli.main import run
 from kvnode.client.client import Client
 from tests.deploy.kubernetes import SECONDS_MAX, ApiServer, Namespace
-from tests.support.archives import ArchiverProcess, live, restored, wait_archived
+from tests.faults import disk_faults
+from tests.support.archives import ArchiverProcess, Following, hurry, live, restored, wait_archived
 from tests.support.cluster import Cluster
 from tests.support.etcd import Etcd, find, why_missing
 from tests.support.node import Node
@@ -94,6 +96,32 @@ def test_two_archivers_are_killed_while_they_prune(tmp_path: Path) -> None:
         assert period.first > first
         for revision in {*range(period.first, period.last, 97), period.last}:
             assert restored(archive, revision=revision) == live(client, revision)
+
+
+@pytest.mark.slow(seconds=5)
+def test_prune_frees_a_full_volume_and_the_archiver_catches_up(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    if reason := disk_faults.why_not("mount"):
+        pytest.skip(reason)
+    hurry(monkeypatch)
+    with (disk_faults.small_disk(tmp_path, 8) as disk, Node(tmp_path / "data") as node,
+          Client(url := f"http://{node.address}", 60) as client,
+          Following(archive := Archive(Folder(str(disk / "archive"))), url) as following):
+        following.wait(client)
+        client.put("old", random.randbytes(500_000))
+        following.wait(client)
+        client.delete("old")
+        client.role_add("causes a snapshot")
+        wait_until(lambda: len(archive.backups()) == 2, "a second snapshot")
+        wait_until(lambda: storage_ms(archive.storage) > archive.backups()[1].latest_ms + 1000,
+                   "it is a second old")
+        disk_faults.fill(disk, 0)
+        client.put("new", random.randbytes(100_000))
+        wait_until(lambda: "No space left" in "".join(following.log), "the volume is full")
+        assert run(["backup", "prune", "--archive", archive.storage.place, "--keep=1s"]) == 0
+        assert following.wait(client).timeline.startswith("0001-")
+        assert restored(archive) == live(client)
 
 
 @pytest.mark.slow(seconds=25)
