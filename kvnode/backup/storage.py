@@ -67,8 +67,8 @@ def open_storage(place: str, warn: _Warn = _log.warning) -> Storage:
 class Folder:
     """A local folder.
 
-    The name of a file is never parsed by pathlib. That interns it, and early releases of Python
-    3.12 keep interned strings for ever. An archiver has a new name every second.
+    The name of a file is never parsed by pathlib. That interns it, and Python 3.12.3 keeps interned
+    strings for ever (CPython's bug 121780). An archiver has a new name every second.
     """
 
     def __init__(self, path: str) -> None:
@@ -106,15 +106,17 @@ class Folder:
                         os.rmdir(found.name, dir_fd=found.folder)
 
     def listing(self, folder: str = "") -> Listing:
-        """Lists a folder. A missing folder is empty, and so is a link, which may lead anywhere."""
+        """Lists a folder. A missing folder is empty.
+
+        A link may lead anywhere, so its files are left out. Otherwise they could be removed.
+        """
         found = Listing({}, [])
-        if folder and (self.root / folder).is_symlink():
-            return found
+        is_link = folder and (self.root / folder).is_symlink()
         with suppress(FileNotFoundError), os.scandir(self.root / folder) as entries:
             for entry in entries:
                 if entry.is_dir():
                     found.folders.append(entry.name)
-                elif entry.is_file():
+                elif entry.is_file() and not is_link:
                     with suppress(FileNotFoundError):       # renamed or removed meanwhile
                         found.files[entry.name] = entry.stat().st_mtime
         return found
@@ -122,9 +124,8 @@ class Folder:
     def scan(self, folder: str, after: str = "") -> Iterator[tuple[str, int]]:
         """Yields the name and the size of each file whose name sorts after a text, in order."""
         path, names = self.root / folder, []
-        if not path.is_symlink():
-            with suppress(FileNotFoundError), os.scandir(path) as entries:
-                names = sorted(one.name for one in entries if one.name > after and one.is_file())
+        with suppress(FileNotFoundError), os.scandir(path) as entries:
+            names = sorted(one.name for one in entries if one.name > after and one.is_file())
         for name in names:
             with suppress(FileNotFoundError):
                 yield name, os.stat(f"{path}/{name}").st_size

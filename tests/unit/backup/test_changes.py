@@ -9,18 +9,20 @@ import pytest
 
 from kvnode._core.codec.changes import ChangeBuffer
 from kvnode.backup.archive import Archive
-from kvnode.backup.changes import ChangeFile, last_file
+from kvnode.backup.changes import ChangeFile, last_file, list_timelines
 from kvnode.backup.choosing import choose
 from kvnode.backup.clocks import Clocks
+from kvnode.backup.merging import encode_merged
 from kvnode.backup.periods import list_periods
 from kvnode.backup.pruning import expire
 from kvnode.backup.reading import NotArchivedError
+from kvnode.backup.resuming import Fingerprints, Resumer
 from kvnode.backup.storage import Folder
 from kvnode.base.errors import CorruptionError, DecodeError, StoreReplacedError, UnavailableError
 from kvnode.cli.main import run
 from kvnode.client.results import WatchResult
 from kvnode.proto import kv_pb2, rpc_pb2
-from tests.unit.backup.by_hand import TIMELINE, add_changes, add_snapshot
+from tests.unit.backup.by_hand import TIMELINE, MemoryStorage, add_changes, add_snapshot
 
 
 def response(*revisions: int, value: bytes = b"v", stamped: bool = True) -> bytes:
@@ -160,3 +162,29 @@ def test_no_name_of_a_file_is_interned(archive: Archive, monkeypatch: pytest.Mon
     archive.storage.read(last_file(archive.storage, TIMELINE).name)
     archive.storage.remove([name])
     assert not [text for text in interned if f"{1:019}" in text]
+
+
+@pytest.mark.parametrize("folder", ["changes", f"changes/{TIMELINE}/small"])
+def test_a_folder_may_be_a_link_to_another_volume(
+    archive: Archive, tmp_path: Path, folder: str
+) -> None:
+    add_snapshot(archive, 1, 1000)
+    small = add_file(archive, 1, 2)
+    merged, stored = encode_merged([(small, archive.storage.read(small.name))])
+    archive.storage.write(merged.name, stored)
+    add_file(archive, 3, 3)
+    (tmp_path / folder).symlink_to((tmp_path / folder).rename(tmp_path / "moved"))
+    assert revisions(archive) == [1, 2, 3]
+    assert list_timelines(archive.storage) == [TIMELINE]
+
+
+def test_a_reconnection_lists_only_new_files() -> None:
+    archive, steps = Archive(MemoryStorage()), []
+    *_, own, newest = (add_file(archive, revision, revision) for revision in range(1, 50))
+    resumer = Resumer(archive)
+    resumer.remember(own, Fingerprints(0, 0))
+    archive.storage.before = steps.append
+    assert resumer.find_tail("c", 60).name == newest.name
+    assert steps.count("name") <= 4
+    archive.storage.remove([own.name, newest.name])
+    assert resumer.find_tail("c", 60).last == own.last - 1
