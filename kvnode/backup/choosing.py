@@ -116,7 +116,7 @@ def choose(
         backups = [one for one in backups if not {one.name, one.timeline} & expired]
         if not backups:
             raise NotArchivedError(f"there is no backup in {archive.storage.place}")
-    timelines = [one for one in load_timelines(archive, backups, expired)
+    timelines = [one for one in load_timelines(archive, backups if name else listed, expired)
                  if one.snapshots or not name]
     if time_ms is not None:
         point = _at_time(timelines, time_ms)

@@ -149,8 +149,11 @@ def load_timelines(
     """
     names = {*list_timelines(archive.storage), *(one.timeline for one in backups if one.timeline)}
     kept = [one for one in backups if one.name not in expired]
-    timelines = [_load(archive, name, kept) for name in in_order(names) if name not in expired]
-    return [one for one in timelines if one.tail or one.snapshots]
+    timelines = [_load(archive, name, kept) for name in in_order(names)]
+    timelines = [one for one in timelines if one.tail or one.snapshots]
+    # A timeline may have grown since it expired, or the one that replaced it may be gone.
+    return [one for one in timelines
+            if one.name not in expired or not any(other.replaces(one) for other in timelines)]
 
 
 def _load(archive: Archive, name: str, backups: list[Backup]) -> Timeline:

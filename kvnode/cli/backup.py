@@ -257,8 +257,9 @@ def verify(args: Args) -> int:
         raise Fault("--against is empty", EXIT_ARGS, "give an endpoint of the cluster")
     archive = open_archive(args)
     expired = set() if args.positional else expired_names(archive.storage)
-    backups = [one for one in archive.backups() if not {one.name, one.timeline} & expired]
-    timelines = load_timelines(archive, backups, expired)
+    listed = archive.backups()
+    backups = [one for one in listed if not {one.name, one.timeline} & expired]
+    timelines = load_timelines(archive, listed, expired)
     if names := args.positional:
         for name in set(names) - {it for one in backups for it in (one.name, one.timeline) if it}:
             raise Fault(f"there is no backup {name}", hint="`kvnode backup list` shows the names")
