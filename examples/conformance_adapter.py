@@ -46,10 +46,12 @@ class Adapter:
             timeout=timeout)
         reply(id, keys=[kv.key for kv in found.kvs])
 
-    async def txn(self, id, key, version, value, timeout=None):
+    async def txn(self, id, key, version, value, branch, timeout=None):
         key, value = b64decode(key), b64decode(value)
+        puts = [kvnode.put(key, value)]
+        then, otherwise = (puts, []) if branch == "success" else ([], puts)
         done = await self.client.txn(
-            kvnode.version(key) == version, then=[kvnode.put(key, value)], timeout=timeout)
+            kvnode.version(key) == version, then=then, otherwise=otherwise, timeout=timeout)
         reply(id, succeeded=done.succeeded, revision=done.revision)
 
     async def lease(self, id, ttl):
@@ -61,7 +63,8 @@ class Adapter:
         reply(id)
 
     async def watch(self, id, prefix, start_revision):
-        watch = self.client.watch(b64decode(prefix), prefix=True, start_revision=start_revision)
+        watch = self.client.watch(
+            b64decode(prefix), prefix=True, start_revision=start_revision, prev_kv=True)
         async with watch as events:
             reply(id, created=True)
             async for event in events:

@@ -16,6 +16,8 @@ from kvnode.conformance.rules import Violation
 from kvnode.conformance.trial import Trial
 from kvnode.proto.rpc_pb2 import WatchRequest, WatchResponse
 
+KEPT_FIELDS = "key", "range_end", "prev_kv", "stamps"
+
 
 def maybe_watch_request(message: Message, field: str = "create_request") -> Request | None:
     """Returns the message's first WatchRequest that has `field`."""
@@ -102,10 +104,13 @@ class Watch:
         return message, request
 
     async def expect_creation(self, **fields: int) -> None:
-        """Requires these fields in the WatchCreateRequest."""
+        """Requires these fields in the WatchCreateRequest, and the first one's KEPT_FIELDS."""
         message, request = await self.creation()
+        first = next(filter(None, map(maybe_watch_request, self.trial.proxy.sent)))
+        original = WatchRequest.FromString(first.body).create_request
+        kept = {name: getattr(original, name) for name in KEPT_FIELDS}
         wanted = WatchRequest.FromString(request.body)
-        for name, value in fields.items():
+        for name, value in (kept | fields).items():
             setattr(wanted.create_request, name, value)
         if wanted != WatchRequest.FromString(request.body):
             expected = message.frame.only(request, body=wanted.SerializeToString())

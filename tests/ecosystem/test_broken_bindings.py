@@ -85,7 +85,7 @@ BUGS = {
     "fails on a member that lags": Bug(
         "restore/lagging-member", Rule.REPLACED, "header.revision < seen", "header.revision"),
     "stays with one member": Bug(
-        "failover/killed-member", Rule.RECONNECT, "this.#turn++", "0", "command 4"),
+        "failover/killed-member", Rule.RECONNECT, "this.#position++", "0", "command 4"),
     "gives up without a leader": Bug("failover/no-leader", Rule.AGAIN, "Code.NO_LEADER,", ""),
     "ignores LEAVING": Bug("failover/leaving", Rule.LEAVING, "case Opcode.LEAVING:", "case null:"),
     "sends no PING": Bug(
@@ -108,6 +108,9 @@ BUGS = {
         "watch/window", Rule.TAKEN, "this.#link.taken(this.#stream, bytes)", "", "TAKEN"),
     "repeats the last event": Bug(
         "watch/resume-after-event", Rule.RESUME, "kv.mod_revision + 1n", "kv.mod_revision"),
+    "resumes without its options": Bug(
+        "watch/resume-after-event", Rule.RESUME, "{ create_request: this.#wanted });",
+        "{ create_request: this.#wanted }); delete this.#wanted.prev_kv;"),
     "resumes from now": Bug(
         "watch/resume-before-event", Rule.RESUME, "created ? !start", "created ? false"),
     "skips old events": Bug(
@@ -186,6 +189,8 @@ BUGS = {
         MIXED, Rule.RESUME, REQUEUE, "{" + REQUEUE + "[...this.#unsent].filter(one => "
         "one.kind.stream && one.deadline._destroyed).slice(1)"
         ".forEach(one => this.#unsent.delete(one)) }", "revision"),
+    "looks for writes only in the first branch": Bug(
+        MIXED, Rule.NO_SESSION, "[...success, ...failure]", "success"),
     "renews a lease only once": Bug(
         MIXED, Rule.RENEW, "this.#wait(this.#renewAt);", "this.#wait(Infinity);"),
 }

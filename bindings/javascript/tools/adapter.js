@@ -39,10 +39,10 @@ const operations = {
     const { kvs } = await client.list(bytes(prefix), { serializable, keys_only: true });
     return { keys: kvs.map(kv => base64(kv.key)) };
   },
-  async txn({ key, version, value }) {
+  async txn({ key, version, value, branch }) {
     const { succeeded, header } = await client.request('TXN', {
       compare: [{ key: bytes(key), target: 'VERSION', result: 'EQUAL', version }],
-      success: [{ request_put: { key: bytes(key), value: bytes(value) } }],
+      [branch]: [{ request_put: { key: bytes(key), value: bytes(value) } }],
     });
     return { succeeded, revision: Number(header.revision) };
   },
@@ -54,7 +54,8 @@ const operations = {
   },
   revoke: ({ lease }) => leases.get(lease).close(),
   async watch({ id, prefix, start_revision }) {
-    watches.set(id, await client.watch(bytes(prefix), prefixEnd(bytes(prefix)), start_revision));
+    const key = bytes(prefix);
+    watches.set(id, await client.watch(key, prefixEnd(key), start_revision, { prev_kv: true }));
     reply(id, { created: true });
     for await (const events of watches.get(id)) {
       for (const { type, kv } of events) {

@@ -44,7 +44,7 @@ async def applied(trial: Trial) -> None:
 
 
 def _create(trial: Trial, key: bytes, value: bytes) -> int:
-    return trial.adapter.send("txn", key=key, version=0, value=value)
+    return trial.adapter.send("txn", key=key, version=0, value=value, branch="success")
 
 
 async def _succeeds(trial: Trial, key: bytes) -> None:

@@ -105,6 +105,7 @@ class Calls:
         if op == "txn":
             kv = history.states_since(since)[-1].get(key)
             fields["version"] = kv.version if kv else 0
+            fields["branch"] = "success" if len(self.writes) % 3 else "failure"
         else:
             fields["lease"] = random.choice([0] * 6 + [self.lease, MISSING_LEASE])
             fields["prev_kv"] = random.random() < 0.3
@@ -155,8 +156,9 @@ class Calls:
             fields = {"refused": [{"index": index, "code": Code.EMPTY_KEY}
                                   for index, put in enumerate(call.puts) if not put["key"]]}
         elif call.op == "txn":
-            fields["succeeded"] = bool(stored)
-            wanted = wanted if self._condition_held(call) else []
+            held = fields["succeeded"] = self._condition_held(call, wrote=bool(stored))
+            if call.fields["branch"] != ("success" if held else "failure"):
+                wanted = []
         found = [(kv.key, kv.lease) for kv in stored]
         if found != wanted or revisions != sorted(revisions):
             raise self.violation(call, Rule.OUTCOME, f"the keys and leases {wanted} in this order, "
@@ -164,9 +166,9 @@ class Calls:
         if any(call.reply.get(name) != value for name, value in fields.items()):
             raise self.violation(call, Rule.RESPONSE, f"a reply with {to_json(fields)}")
 
-    def _condition_held(self, call: Call) -> bool:
+    def _condition_held(self, call: Call, wrote: bool) -> bool:
         """Whether a transaction's key had its version at the revision that the reply names."""
-        revision = (call.reply.get("revision") or 0) - bool(call.reply.get("succeeded"))
+        revision = (call.reply.get("revision") or 0) - wrote
         if not call.since <= revision <= self.history.revision:
             raise self.violation(call, Rule.RESPONSE, "the revision of the transaction")
         kv = self.history.states_since(revision)[0].get(call.fields["key"])

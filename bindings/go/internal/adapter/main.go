@@ -20,7 +20,7 @@ import (
 type command struct {
 	kvnode.Config
 	ID, Watch           int
-	Op                  string
+	Op, Branch          string
 	Key, Value, Prefix  []byte
 	Lease, Version, TTL int64
 	Serializable        bool
@@ -87,10 +87,14 @@ func run(ctx context.Context, client *kvnode.Client, c command) (object, error) 
 	case "txn":
 		version := &pb.Compare_Version{Version: c.Version}
 		put := &pb.RequestOp_RequestPut{RequestPut: &pb.PutRequest{Key: c.Key, Value: c.Value}}
-		r, err := client.Txn(ctx, &pb.TxnRequest{
+		txn := &pb.TxnRequest{
 			Compare: []*pb.Compare{{Key: c.Key, Target: pb.Compare_VERSION, TargetUnion: version}},
 			Success: []*pb.RequestOp{{Request: put}},
-		})
+		}
+		if c.Branch == "failure" {
+			txn.Success, txn.Failure = nil, txn.Success
+		}
+		r, err := client.Txn(ctx, txn)
 		return object{"succeeded": r.GetSucceeded(), "revision": r.GetHeader().GetRevision()}, err
 	case "lease":
 		lease, err := client.Lease(ctx, c.TTL)
@@ -112,6 +116,7 @@ func run(ctx context.Context, client *kvnode.Client, c command) (object, error) 
 func watch(ctx context.Context, client *kvnode.Client, c command) error {
 	create := &pb.WatchCreateRequest{
 		Key: c.Prefix, RangeEnd: kvnode.PrefixEnd(c.Prefix), StartRevision: c.StartRevision,
+		PrevKv: true,
 	}
 	for r, err := range client.Watch(ctx, create) {
 		if err != nil {
