@@ -54,6 +54,8 @@ class Rule(Enum):
         "an item that etcd would refuse is listed in `BatchResponse.refused` with its index and "
         "code")
     RENEW = "Leases", 1, "Send LEASE_KEEP_ALIVE after a third of the TTL"
+    LEASE_START = "Leases", 2, (
+        "The lease is certain to exist for that TTL, counted from when the request was sent.")
     LEASE_EXPIRED = "Leases", 2, "After that, tell the program that the lease may have expired."
     LEASE_GONE = "Leases", 3, "A response with TTL 0 means that the lease is gone."
     REVOKE = "Leases", 4, "When the program is done with the lease, send LEASE_REVOKE."

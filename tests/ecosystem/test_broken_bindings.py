@@ -167,6 +167,9 @@ BUGS = {
     "trusts a lease for ever": Bug(
         "leases/unreachable", Rule.LEASE_EXPIRED, "#aliveUntil = sent + ms",
         "#aliveUntil = Infinity", "lost"),
+    "counts a TTL from the response": Bug(
+        "leases/delayed-renewal", Rule.LEASE_START, "#aliveUntil = sent + ms",
+        "#aliveUntil = performance.now() + ms"),
     "gives a cancelled watch no code": Bug(
         "login/forbidden-watch", Rule.CANCEL_REASON, "['permission denied',", "['no such text',"),
     "rejects unknown opcodes": Bug(

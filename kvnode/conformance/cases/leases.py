@@ -5,18 +5,23 @@ The real TTL is long, and the proxy reports a short one. So no lease expires on 
 
 from __future__ import annotations
 
+import asyncio
 from itertools import pairwise
 from time import monotonic
 
 from kvnode.base.codes import Kind
+from kvnode.base.protocol import Opcode
 from kvnode.conformance import faults
 from kvnode.conformance.faults import Once, is_request, is_response, when
-from kvnode.conformance.frames import RESPONSE_TYPES
-from kvnode.conformance.proxy import Message
+from kvnode.conformance.frames import RESPONSE_TYPES, Frame
+from kvnode.conformance.proxy import Connection, Message
 from kvnode.conformance.rules import Rule, Violation
 from kvnode.conformance.trial import TRIES, Trial
 
 REAL_TTL, REPORTED_TTL = 3600, 2
+DELAYED_TTL, DELAY_SECONDS = 4, 2.0
+GRACE_SECONDS = 1.5
+"""A binding may report a loss this late. It is less than the delay."""
 
 
 async def renewal(trial: Trial) -> None:
@@ -45,6 +50,20 @@ async def unreachable(trial: Trial) -> None:
     lease = await Lease(trial).open()
     trial.inject(when(is_response(Kind.LEASE_KEEP_ALIVE), faults.drop))
     await trial.expect(lease.command, lost=True)
+
+
+async def delayed_renewal(trial: Trial) -> None:
+    """The response to a renewal takes half of the TTL, and later renewals get none."""
+    def make_nothing_late(pong: Message) -> None:
+        pong.frame.opcode, pong.frame.body = Opcode.RECEIVING, b""
+
+    trial.inject(when(faults.has_opcode(Opcode.PONG), make_nothing_late))
+    await trial.connect(Rule.LEASE_START)
+    for _ in range(TRIES):
+        if await _is_lost_in_time(trial):
+            return
+    raise Violation(trial.rule, f"a loss {DELAYED_TTL} s after the LEASE_KEEP_ALIVE was sent",
+                    f"{TRIES} leases were not reported as lost {GRACE_SECONDS} s after that")
 
 
 async def closed(trial: Trial) -> None:
@@ -91,6 +110,32 @@ class Lease:
         await self.trial.wait(
             lambda: replies or times[-1] - times[0] > REPORTED_TTL, "a LEASE_KEEP_ALIVE")
         return not replies and all(b - a < REPORTED_TTL for a, b in pairwise(times))
+
+
+async def _is_lost_in_time(trial: Trial) -> bool:
+    def hold(message: Message) -> None:
+        responses = message.frame.responses
+        for one in list(responses):
+            is_renewal = one.kind == Kind.LEASE_KEEP_ALIVE and not one.code
+            if is_renewal and lease.id == RESPONSE_TYPES[one.kind].FromString(one.body).ID:
+                responses.remove(one)
+                message.withheld = not responses
+                frame = Frame(Opcode.RESPONSES, responses=[one])
+                message.connection.record("held", frame)
+                held.append((message.connection, frame))
+
+    held: list[tuple[Connection, Frame]] = []
+    lease = await Lease(trial, DELAYED_TTL).open()
+    losses = trial.adapter.replies[lease.command]
+    trial.inject(hold)
+    await trial.wait(lambda: held or losses, "a LEASE_KEEP_ALIVE")
+    if not losses:
+        connection, frame = held[0]
+        asyncio.get_running_loop().call_later(DELAY_SECONDS, connection.deliver, frame)
+        await asyncio.sleep(DELAYED_TTL + GRACE_SECONDS)
+        # After this read, a binding that was paused has had time to run its timers.
+        await trial.expect(trial.adapter.send("get", key=trial.new_key()), value=None)
+    return bool(losses)
 
 
 async def _outlives_its_ttl(trial: Trial, cut: bool) -> None:
