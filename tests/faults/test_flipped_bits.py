@@ -50,7 +50,8 @@ def test_in_every_tree(layout: Layout, count: int) -> None:
 
 @pytest.mark.parametrize("tree", [TREE_META, TREE_SESSIONS, TREE_AUTH])
 def test_a_read_never_returns_a_damaged_entry_or_misses_one(tmp_path: Path, tree: int) -> None:
-    entries = {b"role%d" % number: b"/public/%d" % number for number in range(7)}
+    # The unused part of a page may still have another case's entries, so those must differ.
+    entries = {b"role%d" % number: b"/tree%d/%d" % (tree, number) for number in range(7)}
     with closing(LmdbStore(tmp_path, 1 << 20)) as store:
         with store.begin_write() as txn:
             for key, value in entries.items():
