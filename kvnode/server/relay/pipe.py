@@ -17,7 +17,6 @@ from kvnode.net.tls import Handshake, TlsTransport
 
 LINGER_SECONDS = 5.0
 STALL_SECONDS = 30.0
-_BUFFER = memoryview(bytearray(65536))      # for all reads of TLS connections
 
 
 class _End(asyncio.Protocol):
@@ -73,12 +72,17 @@ class _End(asyncio.Protocol):
             self.timer = self.loop.call_later(seconds, self.transport.abort)
 
 
-async def pipe(local: socket.socket, remote: socket.socket, handshake: Handshake) -> None:
-    """Copies until both sockets are closed. `handshake` has finished on `remote`."""
+async def pipe(
+    local: socket.socket, remote: socket.socket, handshake: Handshake, buffer: memoryview
+) -> None:
+    """Copies until both sockets are closed. `handshake` has finished on `remote`.
+
+    `remote` is read into `buffer`, which all pipes of one thread may share.
+    """
     loop, member = asyncio.get_running_loop(), _End()
     libzmq = _End(member)
     await loop.connect_accepted_socket(
-        lambda: TlsTransport(handshake, member, lambda: _BUFFER), remote)
+        lambda: TlsTransport(handshake, member, lambda: buffer), remote)
     try:
         await loop.connect_accepted_socket(lambda: libzmq, local)
         await member.closed.wait()

@@ -67,6 +67,7 @@ LOG_AGAIN_SECONDS = 60.0
 ACCEPT_AGAIN_SECONDS = 0.5
 HANDSHAKES_MAX = 256
 LINKS_MAX = 1024
+READ_BYTES = 65536
 
 
 class Relay:
@@ -79,6 +80,7 @@ class Relay:
         self.tasks: set[asyncio.Task[None]] = set()
         self.handshakes: dict[asyncio.Task[None], str] = {}
         """The sources of the incoming connections in their handshake, oldest first."""
+        self.buffer = memoryview(bytearray(READ_BYTES))
         self.threads = HandshakeThreads()
         self.addresses, self.names = Resolver(addresses_of), Resolver(names_of)
         self.failures: dict[Address, str] = {}
@@ -145,7 +147,7 @@ class Relay:
             with socket.socket(socket.AF_UNIX) as local:
                 local.setblocking(False)
                 local.connect(router_path(self.folder))
-                await pipe(local, sock, handshake)
+                await pipe(local, sock, handshake, self.buffer)
 
     @contextmanager
     def _handshaking(self, source: str) -> Iterator[None]:
@@ -234,7 +236,7 @@ class Relay:
             if not self.options.auto and not is_for(handshake.certificate or {}, host):
                 raise CertificateError(f"its certificate is not for {host}")
             self.failures.pop(address, None)
-            await pipe(local, sock, handshake)
+            await pipe(local, sock, handshake, self.buffer)
 
     async def _open_socket(self, address: Address) -> socket.socket:
         """Returns a connected socket, or raises the OSError of the last address tried."""
