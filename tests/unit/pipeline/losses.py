@@ -38,15 +38,21 @@ class Loss:
 
 
 class _DroppingProxy(TcpProxy):
-    """Drops one direction of each connection that is used while `drops` is set."""
+    """Can drop one direction of the connections that are open. Later ones work."""
 
-    drops = ""      # "request" or "response"
     has_dropped = False
+    _direction = ""
+    _last_connection = 0
+
+    def drop(self, direction: str) -> None:
+        """`direction` is "request" or "response"."""
+        self._direction, self._last_connection = direction, self.connections
 
     async def forward(self, flow: Flow) -> None:
         direction = "request" if flow.lane is self.up else "response"
+        connection = self.connections
         while data := await flow.read():
-            if self.drops == direction:
+            if direction == self._direction and connection <= self._last_connection:
                 self.has_dropped = True
                 await asyncio.Future()      # waits until the connection is cut
             await flow.write(data)
@@ -64,7 +70,6 @@ def losing(store: StoreUnderTest, loss: Loss, method: str = "") -> Iterator[str]
         if loss.member:
             proxy.refuses = True
             client.timeout = 0.05
-        proxy.drops = ""
         proxy.cut()
 
     def write(client: Client, *args: Any, **options: Any) -> Any:
@@ -84,7 +89,7 @@ def losing(store: StoreUnderTest, loss: Loss, method: str = "") -> Iterator[str]
             client.delete("none")       # opens the native session
             with store.client.watch("", prefix=True) as watch, ThreadPoolExecutor() as pool:
                 watch_from = watch.revision
-                proxy.drops = loss.what
+                proxy.drop(loss.what)
                 # Only the native protocol resends, and so has to wait for its timeout.
                 seconds = 0.3 if loss.member and store.url.startswith("tcp") else WAIT_SECONDS
                 sent = pool.submit(send, client, *args, **options, timeout=seconds)
