@@ -366,6 +366,8 @@ class Config:
         turns automatic compaction off."""
         mode, text = self.auto_compaction_mode, self.auto_compaction_retention
         try:
+            if text.startswith("-"):
+                raise ValueError("can't be negative; 0 keeps all history")
             if mode == "size":
                 # A duration that is left from another mode, such as 1 or 5m, must not be a size.
                 if text != "0" and not text.endswith("B"):

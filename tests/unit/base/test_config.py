@@ -154,6 +154,8 @@ def test_derived_defaults() -> None:
         (["--initial-cluster=default=http://a:1,b=http://a:1"], "a URL of its own"),
         (["--auto-compaction-mode=size", "--auto-compaction-retention=5m"], "mode=periodic"),
         (["--auto-compaction-mode=size", "--auto-compaction-retention=1"], "mode=periodic"),
+        (["--auto-compaction-mode=size", "--auto-compaction-retention=-1MiB"], "negative"),
+        (["--auto-compaction-retention=-5m"], "negative"),
         (["--auto-compaction-retention=x"], "such as 300ms"),
         (["--auto-compaction-mode=revision", "--auto-compaction-retention=5m"], "count"),
         (["--listen-zmq-urls=tcp://0.0.0.0:1"], "set --zmq-key-file .* or --zmq-insecure"),
