@@ -8,8 +8,8 @@
 # make test-deploy   tests the files in deploy/, and installs the programs that this needs
 # make test-fresh    runs `make run` and `make test` on a bare Debian, as an ordinary user
 # make bench         measures the README's figures; ARGS="--against COMMIT" compares two builds
-# make bench-large   measures the other rows of docs/benchmarks.md
-# make bench-publish writes the saved rows into README.md and docs/benchmarks.md
+# make bench-large   measures the other rows of docs/reference/benchmarks.md
+# make bench-publish writes the saved rows into README.md and docs/reference/benchmarks.md
 # make bench-core    runs micro-benchmarks of kvnode/_core and of each stage of a put
 # make sim           replays one seed of the simulated cluster: make sim SEED=7
 # make sim-bugs      checks that the simulator catches a list of injected bugs

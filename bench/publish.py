@@ -1,7 +1,7 @@
-"""Writes the tables of docs/benchmarks.md, and the README's figures and pictures, from saved rows.
+"""Writes saved rows into docs/reference/benchmarks.md, and the README's figures and pictures.
 
-Rows of full-size runs are first added to docs/benchmarks.json. So a row that was not measured again
-keeps its figures and its conditions.
+Rows of full-size runs are first added to docs/reference/benchmarks.json. So a row that was not
+measured again keeps its figures and its conditions.
 """
 
 from __future__ import annotations
@@ -59,10 +59,10 @@ def _cell(row: Row) -> str:
 
 def publish(results: Path, root: Path) -> None:
     """Updates the documents under `root`. It exits if the README needs a row that is missing."""
-    published = root / "docs/benchmarks.json"
+    published = root / "docs/reference/benchmarks.json"
     save_rows(published, [row for row in read_rows(results) if row.group in PUBLISHED])
     rows = {(row.group, row.name): row for row in read_rows(published)}
-    _replace_figures(root / "docs/benchmarks.md", tables(list(rows.values())))
+    _replace_figures(root / "docs/reference/benchmarks.md", tables(list(rows.values())))
     if missing := sorted({group for group, _ in README_ROWS - rows.keys()}):
         raise SystemExit(f'The README needs more rows: run make bench ARGS="{" ".join(missing)}"')
     _replace_figures(root / "README.md", summary(rows))

@@ -16,7 +16,7 @@ import (
 const (
 	// No more requests are added to a message of this size.
 	messageBytes = 1 << 20
-	// The limits of "Heartbeats" in docs/protocol.md.
+	// The limits of "Heartbeats" in docs/reference/protocol.md.
 	silentHeartbeats = 3
 	latePongs        = 2
 	bytesPerPong     = 2 << 20

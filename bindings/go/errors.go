@@ -8,7 +8,7 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// Code is an error from the table "Codes" in docs/protocol.md. Test for one with errors.Is.
+// Code is an error from the table "Codes" in docs/reference/protocol.md. Test for one with errors.Is.
 type Code uint32
 
 // The codes that a caller or this package acts on.
@@ -107,7 +107,7 @@ func (c Code) Error() string {
 	if known, ok := codes[c]; ok {
 		return "kvnode: " + known.text
 	}
-	return fmt.Sprintf("kvnode: refused with code %d, see Codes in docs/protocol.md", uint32(c))
+	return fmt.Sprintf("kvnode: refused with code %d, see Codes in docs/reference/protocol.md", uint32(c))
 }
 
 // explained returns the code as an error, with the gateway's explanation if it gave one.

@@ -20,7 +20,7 @@ type Stamp struct {
 	Message string
 }
 
-// AuthorKind says what a stamp's Author is. See "Stamps" in docs/protocol.md.
+// AuthorKind says what a stamp's Author is. See "Stamps" in docs/reference/protocol.md.
 type AuthorKind int
 
 // The kinds of authors.

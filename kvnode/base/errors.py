@@ -9,7 +9,8 @@ from kvnode.base.codes import STATUS, Code, Grpc, code_of
 
 REPLACE_MEMBER = (
     "replace this member: run `kvnode member remove` and `kvnode member add`, and start it with an "
-    "empty data directory (docs/operations.md#a-member-is-lost). If it is the only member, restore "
+    "empty data directory (docs/guides/operations.md#a-member-is-lost). "
+    "If it is the only member, restore "
     "a backup")
 """The remedy for damage that a member can't repair."""
 

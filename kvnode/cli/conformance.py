@@ -19,9 +19,9 @@ from kvnode.cli.printing import write_line
 def conformance(args: Args) -> int:
     """Tests a binding of the native protocol against a temporary cluster.
 
-    COMMAND starts the binding's adapter, which docs/conformance.md describes. A proxy between the
-    binding and the cluster drops, delays and changes messages, and cuts connections. The exit
-    status is 0 if no case fails.
+    COMMAND starts the binding's adapter, which docs/guides/conformance.md describes. A proxy
+    between the binding and the cluster drops, delays and changes messages, and cuts connections.
+    The exit status is 0 if no case fails.
 
     kvnode conformance -- node adapter.js
     kvnode conformance --case watch,resending/lost-response --trace -- ./adapter

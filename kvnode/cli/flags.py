@@ -5,8 +5,8 @@ start with a dash, switches accept --prefix=false, and the error messages are th
 does none of this by itself. Importing it would also add 0.4 times Python's start-up time to
 `kvnode get` (click: 2.5 times).
 
-Our own commands are stricter, as docs/flags.md says. They refuse a flag that is given twice, a flag
-in the place of a value, and an argument that they would ignore.
+Our own commands are stricter, as docs/reference/flags.md says. They refuse a flag that is given
+twice, a flag in the place of a value, and an argument that they would ignore.
 """
 
 from __future__ import annotations

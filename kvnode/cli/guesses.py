@@ -1,6 +1,7 @@
 """Names the right form of a command line that a user has guessed. Callers: flags, cli/pipeline.
 
-A guess never works as an alias, because one concept has one name. docs/flags.md lists the names.
+A guess never works as an alias, because one concept has one name. docs/reference/flags.md lists the
+names.
 """
 
 from __future__ import annotations

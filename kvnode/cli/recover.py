@@ -54,7 +54,7 @@ def recover(args: Args) -> None:
         raise Fault(
             f"{len(here)} of {len(voters)} voters are here, a quorum: nothing is lost",
             EXIT_ARGS, "start them as they are. If their addresses have changed, or their data "
-            "differ, use --force (see docs/operations.md)",
+            "differ, use --force (see docs/guides/operations.md)",
         )
     if best.fenced and not args.force:
         raise Fault(f"{best.path} has the most recent log, but it is fenced: {best.fenced}",

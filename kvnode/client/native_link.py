@@ -19,7 +19,8 @@ Invariants:
   6. The timer runs only while requests or streams are open, so an idle client sends no PING. Its
      next request reconnects if the gateway may have dropped the connection.
   7. Only the caller's deadline ends a transfer that is moving. A gateway is lost if nothing arrives
-     from it, and a response is late if PONGs overtake it ("Heartbeats" in docs/protocol.md).
+     from it, and a response is late if PONGs overtake it ("Heartbeats" in
+     docs/reference/protocol.md).
 """
 
 from __future__ import annotations

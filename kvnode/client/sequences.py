@@ -1,6 +1,6 @@
 """Open native requests, and the sequence numbers that make a session's writes execute exactly once.
 
-See "Sessions" in docs/protocol.md. Caller: `native_link`.
+See "Sessions" in docs/reference/protocol.md. Caller: `native_link`.
 """
 
 from __future__ import annotations

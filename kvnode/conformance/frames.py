@@ -123,7 +123,7 @@ class Frame:
         return "\n".join(line.rstrip() for line in lines)
 
     def __str__(self) -> str:
-        """Describes the frame in words, and then in hex like docs/protocol.md."""
+        """Describes the frame in words, and then in hex like docs/reference/protocol.md."""
         lines = [self.summary(), spaced(self.head(), protocol.HEADER)]
         for item in self.items[:SHOWN_ITEMS_MAX]:
             fields = protocol.REQUEST if self.requests else protocol.RESPONSE

@@ -4,14 +4,17 @@ from __future__ import annotations
 
 from enum import Enum
 
+PROTOCOL_PAGE = "docs/reference/protocol.md"
+KIT_PAGE = "docs/guides/conformance.md"
+
 
 class Rule(Enum):
     """A section of a page, the rule's number in that section or 0, and the rule's text."""
 
-    ADAPTER = "The adapter", 0, "It writes each reply as one line of JSON", "docs/conformance.md"
-    PARTS = "Optional parts", 0, "The reply to `connect` may list them", "docs/conformance.md"
+    ADAPTER = "The adapter", 0, "It writes each reply as one line of JSON", KIT_PAGE
+    PARTS = "Optional parts", 0, "The reply to `connect` may list them", KIT_PAGE
     DEADLINE = "The adapter", 0, (
-        "A call must end after its deadline, and after `close`."), "docs/conformance.md"
+        "A call must end after its deadline, and after `close`."), KIT_PAGE
     ONE_FRAME = "Messages", 0, "Each message is one ZeroMQ frame, and starts with a 32-byte header."
     WELL_FORMED = "Messages", 0, (
         "A message is malformed if its magic is wrong, a length extends past its end, or bytes "
@@ -125,7 +128,7 @@ class Rule(Enum):
     RETRY = "Codes", 0, "No code marked *again* is final"
     AGAIN = "Codes", 0, "After *again*, pause briefly and try the next member"
 
-    def __init__(self, section: str, number: int, text: str, page: str = "docs/protocol.md"):
+    def __init__(self, section: str, number: int, text: str, page: str = PROTOCOL_PAGE):
         self.section, self.number, self.text, self.page = section, number, text, page
 
     def __str__(self) -> str:

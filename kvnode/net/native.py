@@ -1,8 +1,8 @@
 """Encodes and decodes the messages of the native protocol (port 2382) for the Python client.
 
-Each message is one ZeroMQ frame. base/protocol.py defines the layouts and docs/protocol.md
-specifies them. The gateway's side is compiled (`_core/gateway/native_requests` and
-`native_connections`).
+Each message is one ZeroMQ frame. base/protocol.py defines the layouts and
+docs/reference/protocol.md specifies them. The gateway's side is compiled
+(`_core/gateway/native_requests` and `native_connections`).
 
 Worked example, a REQUESTS message of session 9 with one PUT (id 1, sequence 1) of k = v:
 

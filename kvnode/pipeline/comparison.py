@@ -2,7 +2,7 @@
 
 The *compared keys* are the keys of the source and, with prune, the keys that prune would delete.
 Besides the changes, a comparison produces guards: they let the store check that no compared key
-has changed, without a list of all of them. docs/protocol.md defines guards.
+has changed, without a list of all of them. docs/reference/protocol.md defines guards.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Follows each section of docs/operations.md on a cluster with TLS and passwords.
+"""Follows each section of docs/guides/operations.md on a cluster with TLS and passwords.
 
 The shell blocks run as they are written, with this cluster's addresses, ids and paths in place of
 the examples. The tests take the steps that the page gives in prose.
@@ -37,7 +37,7 @@ from tests.support.process import Server, free_ports
 from tests.support.skips import need_programs
 from tests.support.waiting import wait_until
 
-PAGE = (ROOT / "docs/operations.md").read_text()
+PAGE = (ROOT / "docs/guides/operations.md").read_text()
 BLOCKS = {
     section.partition("\n")[0]: [
         textwrap.dedent(block) for block in re.findall(r"```sh\n(.*?)```", section, re.DOTALL)]

@@ -112,8 +112,9 @@ def queries() -> Iterator[str]:
 
 
 def test_each_alert_links_to_its_section() -> None:
-    headings = re.findall(r"^## (.+)$", (ROOT / "docs/operations.md").read_text(), re.MULTILINE)
-    links = {f"docs/operations.md#{heading.lower().replace(' ', '-')}" for heading in headings}
+    runbook = "docs/guides/operations.md"
+    headings = re.findall(r"^## (.+)$", (ROOT / runbook).read_text(), re.MULTILINE)
+    links = {f"{runbook}#{heading.lower().replace(' ', '-')}" for heading in headings}
     assert {rule["annotations"]["runbook_url"] for rule in RULES} <= links
 
 

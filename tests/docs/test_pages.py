@@ -1,6 +1,6 @@
 """Checks the tables, names, links and commands in the documentation against the code.
 
-The tables of docs/etcd.md are generated here. Set KVNODE_REWRITE=1 to update them.
+The tables of docs/reference/etcd.md are generated here. Set KVNODE_REWRITE=1 to update them.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ from tests.support import tables
 from tests.support.paths import ROOT
 from tests.support.tables import table
 
-ETCD_PAGE = ROOT / "docs" / "etcd.md"
+ETCD_PAGE = ROOT / "docs/reference/etcd.md"
 PAGES = sorted(page for pattern in ("*.md", "docs/**/*.md", "bindings/*/README.md")
                for page in ROOT.glob(pattern))
 DURATIONS = (("h", 3600), ("m", 60), ("s", 1))
@@ -96,7 +96,7 @@ def test_table(make: Callable[[], list[str]]) -> None:
 
 
 def test_http_paths_are_named() -> None:
-    """The table in docs/etcd.md lists every page that the client port serves."""
+    """The table in docs/reference/etcd.md lists every page that the client port serves."""
 
     class Site:
         config = Config(advertise_client_urls=parse_list("http://localhost:2379"))

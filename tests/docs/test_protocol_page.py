@@ -1,4 +1,4 @@
-"""Generates the tables and example frames of docs/protocol.md from the protocol definition."""
+"""Generates the tables and example frames of docs/reference/protocol.md from the code."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ from tests.oracle.native import Request
 from tests.support import tables
 from tests.support.node import ROOT
 
-PAGE = ROOT / "docs" / "protocol.md"
+PAGE = ROOT / "docs/reference/protocol.md"
 PUT = rpc_pb2.PutRequest(key=b"k", value=b"v").SerializeToString()
 HEAD = rpc_pb2.ResponseHeader(cluster_id=7, member_id=8, revision=2)
 WATCH = rpc_pb2.WatchRequest(create_request=rpc_pb2.WatchCreateRequest(key=b"k", start_revision=2))

@@ -1,4 +1,4 @@
-"""The symptoms in the table "Common mistakes" of docs/protocol.md."""
+"""The symptoms in the table "Common mistakes" of docs/reference/protocol.md."""
 
 from __future__ import annotations
 

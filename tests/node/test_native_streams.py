@@ -1,4 +1,4 @@
-"""Tests the native protocol's streams against docs/protocol.md: watches, large ranges,
+"""Tests the native protocol's streams against docs/reference/protocol.md: watches, large ranges,
 cancellation, windows, and the notice that a gateway sends before it exits."""
 
 from __future__ import annotations

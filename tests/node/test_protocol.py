@@ -1,4 +1,4 @@
-"""Tests the guarantees that docs/protocol.md gives to authors of native clients.
+"""Tests the guarantees that docs/reference/protocol.md gives to authors of native clients.
 
 The 60-second idle timeout is tested in tests/unit/server/gateway/test_gateway.py.
 """
@@ -300,7 +300,7 @@ def test_response_size_limit(binding: Binding) -> None:
 
 
 def test_documented_proto_files_are_self_contained(tmp_path: Path) -> None:
-    page = (ROOT / "docs/protocol.md").read_text()
+    page = (ROOT / "docs/reference/protocol.md").read_text()
     (command,) = (line for line in page.splitlines() if line.startswith("protoc "))
     words = command.split()[1:]
     for name in words:

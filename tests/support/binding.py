@@ -1,4 +1,4 @@
-"""A minimal client of the native protocol, written from docs/protocol.md alone.
+"""A minimal client of the native protocol, written from docs/reference/protocol.md alone.
 
 It sends plain ZeroMQ frames, as the first draft of a new language binding would.
 """

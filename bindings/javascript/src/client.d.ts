@@ -105,7 +105,7 @@ export interface Lease {
 /** Returns the `range_end` that selects every key with the prefix. */
 export function prefixEnd(prefix: Data): Buffer;
 
-/** The codes that a caller or this package acts on. docs/protocol.md lists them all. */
+/** The codes that a caller or this package acts on. docs/reference/protocol.md lists them all. */
 export const Code: Readonly<Record<import('./schemas.js').CodeName, number>>;
 
 /**

@@ -1,4 +1,4 @@
-// A client for kvnode's native protocol, which docs/protocol.md describes.
+// A client for kvnode's native protocol, which docs/reference/protocol.md describes.
 // client.d.ts documents the methods and their options.
 
 import { asBytes, asOptions, asPuts, asString, asTimeout, entriesOf } from './arguments.js';

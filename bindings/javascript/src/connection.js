@@ -8,7 +8,7 @@ import {
 } from './frames.js';
 import { decode, encode } from './messages.js';
 
-// The limits of "Heartbeats" in docs/protocol.md.
+// The limits of "Heartbeats" in docs/reference/protocol.md.
 const SILENT_HEARTBEATS = 3, LATE_PONGS = 2, BYTES_PER_PONG = 2 << 20;
 const IDLE_HEARTBEATS = 10; // An idle connection uses only one in so many.
 

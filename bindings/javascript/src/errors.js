@@ -25,7 +25,7 @@ export class KvnodeError extends Error {
 
   constructor(code, detail) {
     const name = Object.keys(Code).find(key => Code[key] === code) ?? `code ${code}`;
-    super(`${name}: ${detail || 'see Codes in docs/protocol.md'}`);
+    super(`${name}: ${detail || 'see Codes in docs/reference/protocol.md'}`);
     this.code = code;
   }
 }

@@ -1,4 +1,4 @@
-// The byte layouts of docs/protocol.md.
+// The byte layouts of docs/reference/protocol.md.
 
 export const Opcode = {
   HELLO: 1, HELLO_OK: 2, REQUESTS: 3, RESPONSES: 4, PING: 5, PONG: 6, GOODBYE: 7, ERROR: 8,

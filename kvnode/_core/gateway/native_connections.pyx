@@ -16,7 +16,7 @@ Invariants:
   5. No message exceeds PIECE_BYTES and a header. libzmq delivers only whole messages, so a client
      couldn't tell a long one on a slow link from a dead gateway.
 
-docs/protocol.md specifies the messages.
+docs/reference/protocol.md specifies the messages.
 """
 
 from functools import partial

@@ -8,7 +8,7 @@ administration) become events for Python. `native_connections` sends the respons
 One message can hold a million requests. After a share of the work, its rest waits in a backlog,
 and so do the later messages of its connection. The connections with a backlog take turns.
 
-docs/protocol.md specifies the messages.
+docs/reference/protocol.md specifies the messages.
 """
 
 from collections import deque

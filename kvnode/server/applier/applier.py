@@ -430,7 +430,8 @@ def main(start: Start) -> None:
         applier = Applier(start, loop, outside)
         serve(start, loop, applier)
     except MigrationError as error:
-        log.exception(f"{error}. The data is intact: see docs/upgrading.md#if-a-migration-fails")
+        log.exception(f"{error}. The data is intact: "
+                      "see docs/guides/upgrading.md#if-a-migration-fails")
         sys.exit(EXIT_FATAL)
     except (DiskError, ConfigError, NewerFormatError) as error:
         if is_damage(error):

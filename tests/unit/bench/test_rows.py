@@ -50,7 +50,7 @@ def test_publishing_keeps_rows_that_were_not_measured_again(tmp_path: Path) -> N
         publish(results, tmp_path)
     readme = (tmp_path / "README.md").read_text()
     assert "88 ms (etcd: 1 ms) after kill -9" in readme and "| 77.00 | 77.00 |" in readme
-    assert "| 1 /s | 77 /s | 77 |" in (tmp_path / "docs/benchmarks.md").read_text()
+    assert "| 1 /s | 77 /s | 77 |" in (tmp_path / "docs/reference/benchmarks.md").read_text()
     assert (tmp_path / "docs/images/benchmark.svg").read_text().count("<polyline") == 8
 
 

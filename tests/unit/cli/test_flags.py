@@ -1,4 +1,4 @@
-"""Holds kvnode's own commands to the concepts and the rules in docs/flags.md. It needs no node."""
+"""Holds kvnode's own commands to the concepts and the rules in docs/reference/flags.md."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ ALL = dict(all_commands())
 OWN = {name: command for name, command in ALL.items() if is_own(name)}
 OWN_FLAGS = {flag.spellings[-1]: flag for command in OWN.values() for flag in command.flags}
 ROWS = re.findall(r"^\| (.+) \| `(-[^`]+)` \| ([a-z, -]+) \|$",
-                  (ROOT / "docs" / "flags.md").read_text(), re.MULTILINE)
+                  (ROOT / "docs/reference/flags.md").read_text(), re.MULTILINE)
 """The concept, the flag and the commands of each row. They are written by hand, on purpose."""
 
 

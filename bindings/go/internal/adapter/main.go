@@ -1,4 +1,4 @@
-// The adapter lets `kvnode conformance` drive this binding. See docs/conformance.md.
+// The adapter lets `kvnode conformance` drive this binding. See docs/guides/conformance.md.
 package main
 
 import (

@@ -19,7 +19,7 @@ def span(rng: random.Random) -> tuple[bytes, bytes]:
     """Returns a single key, a range or an open-ended range.
 
     The range is never empty: etcd refuses such permissions and treats such requests inconsistently
-    (docs/etcd.md).
+    (docs/reference/etcd.md).
     """
     key = rng.choice(KEYS)
     return key, rng.choice([b"", b"\0", *(end for end in KEYS if end > key)])
