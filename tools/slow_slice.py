@@ -65,6 +65,8 @@ class Slice:
                 end -= needed
             if spent > seconds:
                 self.longer.append(f"{item.nodeid} took {spent:.0f} s but declares {seconds:.0f} s")
+        if self.left_out == len(session.items):
+            pytest.exit("no slow test fits into the time", pytest.ExitCode.NO_TESTS_COLLECTED)
         return True
 
     def pytest_terminal_summary(self, terminalreporter: pytest.TerminalReporter) -> None:

@@ -152,3 +152,6 @@ def test_a_slice_ends_in_time(monkeypatch: pytest.MonkeyPatch) -> None:
     one = slow_slice.Slice("12345678", deadline=100)
     one.pytest_runtestloop(session)
     assert started == [10, 10] and one.left_out == 3
+    session.testsfailed = 0
+    with pytest.raises(pytest.exit.Exception, match="no slow test fits"):
+        slow_slice.Slice("12345678", deadline=now).pytest_runtestloop(session)
