@@ -28,6 +28,8 @@ class Bug(NamedTuple):
     wrong: str
     missing: str = ""
     """If the bug is an omission: words from the step that the case waits for in vain."""
+    second_rule: Rule | None = None
+    """The bug breaks this rule too. Random faults decide which of the two is seen first."""
 
 
 class ImpatientTranscript(Transcript):
@@ -193,7 +195,7 @@ BUGS = {
         "one.kind.stream && one.deadline._destroyed).slice(1)"
         ".forEach(one => this.#unsent.delete(one)) }", "revision"),
     "looks for writes only in the first branch": Bug(
-        MIXED, Rule.NO_SESSION, "[...success, ...failure]", "success"),
+        MIXED, Rule.NO_SESSION, "[...success, ...failure]", "success", second_rule=Rule.OUTCOME),
     "renews a lease only once": Bug(
         MIXED, Rule.RENEW, "this.#wait(this.#renewAt);", "this.#wait(Infinity);"),
 }
@@ -230,5 +232,5 @@ def test_bug_is_found(
             for _ in range(30):
                 judge(bug.case, adapter, bug.missing)
     print(caught.value)
-    assert caught.value.rule is bug.rule
+    assert caught.value.rule in (bug.rule, bug.second_rule)
     assert ("not seen within 4 s" in str(caught.value)) == bool(bug.missing)
