@@ -78,7 +78,7 @@ class Kind(IntEnum):
     LEASE_REVOKE = 20, Request(
         _ETCD + "Lease/LeaseRevoke", Need.KEYS, "LeaseRevoke", writes=True, frees_space=True)
     LEASE_CHECKPOINT = 21, Request()
-    QUARANTINE = 22, Request(operation="Alarm")     # also carries the quota's own NOSPACE
+    AUTOMATIC_ALARM = 22, Request(operation="Alarm")    # a node raises or clears it, not a client
     TOKENS = 23, Request()
     END_SESSIONS = 24, Request("/kvnodepb.Sessions/End", Need.ROOT)
     STATUS = 32, Request(_ETCD + "Maintenance/Status", Need.USER, repeats=True)
@@ -191,7 +191,8 @@ class Code(IntEnum):
     STOPPED = 18, Grpc.UNAVAILABLE, "etcdserver: server stopped"
     CORRUPT = 19, Grpc.DATA_LOSS, "etcdserver: corrupt cluster"
     MALFORMED = 20, Grpc.INTERNAL, "kvnode: request body is not a valid message of its kind"
-    RESERVED = 21, Grpc.INTERNAL, "kvnode: this code is never sent"
+    NOT_UPGRADED = 21, Grpc.FAILED_PRECONDITION, (
+        "kvnode: the upgrade can't be finished until every member is ready for the new version")
     UNKNOWN_KIND = 22, Grpc.UNIMPLEMENTED, "kvnode: unknown request kind"
     UNKNOWN_FLAGS = 23, Grpc.INVALID_ARGUMENT, "kvnode: unknown request flags"
     OUTCOME_UNKNOWN = 24, Grpc.FAILED_PRECONDITION, (
@@ -202,7 +203,9 @@ class Code(IntEnum):
         "kvnode: the write was executed, but its response is lost")
     AUTH_OLD_REVISION = 27, Grpc.INVALID_ARGUMENT, "etcdserver: revision of auth store is old"
     PERMISSION_DENIED = 28, Grpc.PERMISSION_DENIED, "etcdserver: permission denied"
-    TOO_MANY_SESSIONS = 29, Grpc.RESOURCE_EXHAUSTED, "kvnode: too many sessions"
+    DELETE_TOO_LARGE = 29, Grpc.INVALID_ARGUMENT, (
+        "kvnode: the delete does not fit the memory limit: delete smaller ranges, or raise the "
+        "limit on all members")
     NESTED_TOO_DEEP = 30, Grpc.INVALID_ARGUMENT, "kvnode: transaction is nested too deep"
     UNAVAILABLE = 31, Grpc.UNAVAILABLE, "kvnode: the node is restarting one of its processes"
     MEMBER_EXIST = 32, Grpc.FAILED_PRECONDITION, "etcdserver: member ID already exist"
@@ -261,11 +264,6 @@ class Code(IntEnum):
         "kvnode: time_ms is not allowed together with a revision, or in a transaction")
     MESSAGE_TOO_LONG = 71, Grpc.INVALID_ARGUMENT, (
         "kvnode: the message is longer than 1,024 bytes: shorten it")
-    NOT_UPGRADED = 72, Grpc.FAILED_PRECONDITION, (
-        "kvnode: the upgrade can't be finished until every member is ready for the new version")
-    DELETE_TOO_LARGE = 73, Grpc.INVALID_ARGUMENT, (
-        "kvnode: the delete does not fit the memory limit: delete smaller ranges, or raise the "
-        "limit on all members")
 
 
 STATUS = {code: code.status for code in Code}

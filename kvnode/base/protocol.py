@@ -173,7 +173,7 @@ BODIES: dict[Kind, Body] = {
     Kind.SESSION_CLOSE: Body("kvnodepb.SessionClose", text="ends a session"),
     Kind.END_SESSIONS: Body(text="ends the sessions of one user, or of all"),
     Kind.LEASE_CHECKPOINT: Body("etcdserverpb.LeaseCheckpointRequest"),
-    Kind.QUARANTINE: Body("etcdserverpb.AlarmRequest"),
+    Kind.AUTOMATIC_ALARM: Body("etcdserverpb.AlarmRequest"),
     Kind.TOKENS: Body("kvnodepb.TokenChanges"),
     Kind.LEASE_GRANT: Body(text="ID 0: the node chooses an ID"),
     Kind.LEASE_KEEP_ALIVE: Body(text="TTL 0: the lease is gone"),

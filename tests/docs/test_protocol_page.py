@@ -28,7 +28,7 @@ WATCH = rpc_pb2.WatchRequest(create_request=rpc_pb2.WatchCreateRequest(key=b"k",
 EVENT = rpc_pb2.WatchResponse(header=HEAD)
 EVENT.events.add().kv.MergeFrom(
     kv_pb2.KeyValue(key=b"k", create_revision=2, mod_revision=2, version=1, value=b"v"))
-INTERNAL_KINDS = {Kind.SESSION_OPEN, Kind.TOKENS, Kind.LEASE_CHECKPOINT, Kind.QUARANTINE}
+INTERNAL_KINDS = {Kind.SESSION_OPEN, Kind.TOKENS, Kind.LEASE_CHECKPOINT, Kind.AUTOMATIC_ALARM}
 
 
 # --- tables ---------------------------------------------------------------------------------------

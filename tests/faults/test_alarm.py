@@ -32,7 +32,7 @@ def test_alarm_survives_restarts_and_clears_without_further_writes(tmp_path: Pat
     wal = tmp_path / "data" / "member" / "wal"
 
     def alarms() -> int:
-        return first_kinds(wal).count(Kind.QUARANTINE)
+        return first_kinds(wal).count(Kind.AUTOMATIC_ALARM)
 
     for _ in range(2):
         node.start()

@@ -393,7 +393,7 @@ class Mvcc:
     def alarm(
         self, action: int, member: int, alarm: int, kind: Kind = Kind.ALARM
     ) -> tuple[bytes, bytes]:
-        own = kind == Kind.QUARANTINE   # affects only that member
+        own = kind == Kind.AUTOMATIC_ALARM   # affects only that member
         shown: list[tuple[int, int]] = []
         if action == 0:
             shown = sorted(a for a in self.alarms if alarm in (0, a[0]))

@@ -251,7 +251,7 @@ class Alarm:
     action: int  # 0 get, 1 activate, 2 deactivate
     member: int = 0
     alarm: int = 0  # 1 NOSPACE, 2 CORRUPT
-    kind: Kind = Kind.ALARM  # or QUARANTINE
+    kind: Kind = Kind.ALARM  # or AUTOMATIC_ALARM
 
     def encode(self) -> bytes:
         return num(1, self.action) + num(2, self.member) + num(3, self.alarm)

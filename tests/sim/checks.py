@@ -391,9 +391,9 @@ class Checks:
 
     def request_of(self, kind: int, body: bytes) -> Request:
         """Returns the model's form of a request that a client or a member proposed."""
-        if kind == Kind.QUARANTINE:
+        if kind == Kind.AUTOMATIC_ALARM:
             asked = pb.AlarmRequest.FromString(body)
-            return Alarm(asked.action, asked.memberID, asked.alarm, Kind.QUARANTINE)
+            return Alarm(asked.action, asked.memberID, asked.alarm, Kind.AUTOMATIC_ALARM)
         if kind == Kind.SESSION_OPEN:
             opening = kvnodepb.SessionOpen.FromString(body)
             return SessionOpen(opening.session, opening.gateway)

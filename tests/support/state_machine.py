@@ -337,7 +337,7 @@ class LogMaker:
         session = self.random.choice([7, 8, 9, 10, 11, 0])
         if self.flip(0.25):
             action, kind = self.random.choice([0, 1, 2, 2, 3]), self.random.choice([0, 1, 1, 2])
-            form = self.random.choice([Kind.ALARM, Kind.QUARANTINE])
+            form = self.random.choice([Kind.ALARM, Kind.AUTOMATIC_ALARM])
             return Alarm(action, self.random.randint(0, 1), kind, form)
         if self.flip(0.3):
             return self.poison()

@@ -19,7 +19,7 @@ cdef enum:
     KIND_LEASE_GRANT = 19             # etcdserverpb.LeaseGrantRequest
     KIND_LEASE_REVOKE = 20            # etcdserverpb.LeaseRevokeRequest
     KIND_LEASE_CHECKPOINT = 21        # etcdserverpb.LeaseCheckpointRequest
-    KIND_QUARANTINE = 22              # etcdserverpb.AlarmRequest
+    KIND_AUTOMATIC_ALARM = 22         # etcdserverpb.AlarmRequest
     KIND_TOKENS = 23                  # kvnodepb.TokenChanges
     KIND_END_SESSIONS = 24            # kvnodepb.EndSessionsRequest
     KIND_STATUS = 32                  # etcdserverpb.StatusRequest
@@ -83,7 +83,7 @@ cdef enum:
     CODE_STOPPED = 18
     CODE_CORRUPT = 19
     CODE_MALFORMED = 20
-    CODE_RESERVED = 21
+    CODE_NOT_UPGRADED = 21
     CODE_UNKNOWN_KIND = 22
     CODE_UNKNOWN_FLAGS = 23
     CODE_OUTCOME_UNKNOWN = 24
@@ -91,7 +91,7 @@ cdef enum:
     CODE_APPLIED = 26
     CODE_AUTH_OLD_REVISION = 27
     CODE_PERMISSION_DENIED = 28
-    CODE_TOO_MANY_SESSIONS = 29
+    CODE_DELETE_TOO_LARGE = 29
     CODE_NESTED_TOO_DEEP = 30
     CODE_UNAVAILABLE = 31
     CODE_MEMBER_EXIST = 32
@@ -134,9 +134,7 @@ cdef enum:
     CODE_TIME_AMBIGUOUS = 69
     CODE_TIME_NOT_ALLOWED = 70
     CODE_MESSAGE_TOO_LONG = 71
-    CODE_NOT_UPGRADED = 72
-    CODE_DELETE_TOO_LARGE = 73
-    CODE_COUNT = 74
+    CODE_COUNT = 72
 # constants: end
 
 cdef enum:

@@ -18,7 +18,7 @@ The state machine keeps these values in TREE_META. Numbers are little-endian u64
     "compact"  compact revision, cursor main, cursor sub (bit 63: AT_LIMIT), freed. Missing before
                the first compaction. The last three are this member's progress of freeing
     "stored"   logical bytes put since the last compaction (mvcc/budget); 0 if missing
-    "alarms"   16 bytes each: u64 member, i32 alarm, u32 flags (bit 0: only that member);
+    "alarms"   16 bytes each: u64 member, i32 alarm, u32 flags (bit 0: automatic);
                sorted by alarm, member
     "members"  the member table that the caller passes with an entry (net/members)
     "cluster"  cluster id
@@ -85,7 +85,7 @@ from kvnode._core.shared.request_meters cimport (
 )
 from kvnode._core.state.outcomes cimport outcome_requests, put_results
 from kvnode._core.state.requests cimport (
-    ALARM_CORRUPT, ALARM_ONE_MEMBER, Alarm, alarms_changed, exec_free, exec_init, exec_request,
+    ALARM_AUTOMATIC, ALARM_CORRUPT, Alarm, alarms_changed, exec_free, exec_init, exec_request,
 )
 from kvnode._core.state.sessions cimport (
     SESSION_CLIENT, SESSION_WINDOW, Session, SessionLimits, session_admits, session_find,
@@ -705,7 +705,7 @@ cdef class Machine:
         """The members with a CORRUPT alarm that affects only them."""
         cdef const Alarm *list = <const Alarm *>self.loop.x.alarms.p
         return [list[i].member for i in range(self.loop.x.alarms.n // sizeof(Alarm))
-                if list[i].alarm == ALARM_CORRUPT and list[i].flags & ALARM_ONE_MEMBER]
+                if list[i].alarm == ALARM_CORRUPT and list[i].flags & ALARM_AUTOMATIC]
 
     @property
     def repeated_groups(self):

@@ -18,7 +18,7 @@ cdef enum:
 
     ALARM_NOSPACE = 1
     ALARM_CORRUPT = 2
-    ALARM_ONE_MEMBER = 1          # flag: affects only that member; the others keep serving
+    ALARM_AUTOMATIC = 1           # flag: a node raised it, and clears it again
 
 ctypedef struct Alarm:            # as stored, TREE_META "alarms"
     uint64_t member

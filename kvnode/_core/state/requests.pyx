@@ -26,9 +26,9 @@ Invariants:
 1. Outcomes and the state hash don't depend on whether `out` is NULL.
 2. After an exception the store's transaction must be aborted.
 
-Consensus uses QUARANTINE to raise an alarm for a single member. That alarm blocks nothing here,
-because the member applies nothing while it is quarantined and the others are intact. If a client
-raises the same alarm, it applies to the whole cluster.
+Consensus uses AUTOMATIC_ALARM for the quota's NOSPACE, and for CORRUPT on a quarantined member.
+Such a CORRUPT blocks nothing here, because that member applies nothing and the others are intact.
+If a client raises the same alarm, it applies to the whole cluster.
 """
 
 from libc.stdint cimport int64_t
@@ -257,7 +257,7 @@ cdef void alarms_changed(Exec *x) noexcept nogil:
     for i in range(x.alarms.n // sizeof(Alarm)):
         if list[i].alarm == ALARM_NOSPACE:
             x.no_space = 1
-        elif list[i].alarm == ALARM_CORRUPT and not list[i].flags & ALARM_ONE_MEMBER:
+        elif list[i].alarm == ALARM_CORRUPT and not list[i].flags & ALARM_AUTOMATIC:
             x.corrupt = 1
 
 
@@ -403,8 +403,8 @@ cdef int dispatch(Exec *x, int kind, kv_slice body, uint32_t user, kv_buf *out) 
         return do_delete(x, body, out)
     if kind == KIND_RANGE:
         return do_range(x, body, out)
-    if kind in (KIND_ALARM, KIND_QUARANTINE):
-        return do_alarm(x, body, ALARM_ONE_MEMBER if kind == KIND_QUARANTINE else 0, out)
+    if kind in (KIND_ALARM, KIND_AUTOMATIC_ALARM):
+        return do_alarm(x, body, ALARM_AUTOMATIC if kind == KIND_AUTOMATIC_ALARM else 0, out)
 
     # For the other kinds, the response is built from the outcome.
     if kind in (KIND_PUT_BATCH, KIND_TXN_BATCH):

@@ -54,8 +54,7 @@ class SpaceWatch:
             wanted = {(member, False, term) for member, automatic in self.raised.items()
                       if automatic and (member == self.member or self.is_absent(member))}
         new, self.proposed = sorted(wanted - self.proposed), wanted
-        # This kind marks the alarm as automatic.
-        return [alarm_batch(Kind.QUARANTINE, "NOSPACE", member, on) for member, on, _ in new]
+        return [alarm_batch(Kind.AUTOMATIC_ALARM, "NOSPACE", member, on) for member, on, _ in new]
 
     def forget(self) -> None:
         """Forget refused proposals, so that they are repeated."""

@@ -230,7 +230,7 @@ class Integrity:
         was_on, term, at = self.proposed.get(member, (not on, 0, 0.0))
         if was_on != on or term != self.node.term or self.now - at >= RETRY_SECONDS:
             self.proposed[member] = on, self.node.term, self.now
-            self.proposals.add(None, alarm_batch(Kind.QUARANTINE, "CORRUPT", member, on))
+            self.proposals.add(None, alarm_batch(Kind.AUTOMATIC_ALARM, "CORRUPT", member, on))
             self.loop.turn_within(0)
 
     def raise_for_all(self, member: int, why: str) -> None:

@@ -151,7 +151,7 @@ def test_verdicts_do_not_depend_on_freeing_or_replay(work_max: int) -> None:
     for _ in range(500):
         room = maker.random.choice([1, 300, 10**6, 10**6])
         request = maker.txn() if maker.flip(0.4) else maker.request()
-        if request.kind in (Kind.ALARM, Kind.QUARANTINE):
+        if request.kind in (Kind.ALARM, Kind.AUTOMATIC_ALARM):
             continue
         pair.apply([[Group([request], stored_max=budget.stored + room)]])
         exhausted[budget.exhausted] += 1

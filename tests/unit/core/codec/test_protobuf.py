@@ -16,7 +16,7 @@ from tests.fuzz.fuzz_protobuf import KINDS, MESSAGES
 from tests.support.random_protobuf import damage, fill
 
 NOT_IN_THE_LOG = {Kind.STATUS, Kind.DEFRAG, Kind.SESSION_OPEN, Kind.SESSION_CLOSE}
-CONSENSUS_KINDS = {Kind.QUARANTINE}   # uses AlarmRequest, like ALARM
+CONSENSUS_KINDS = {Kind.AUTOMATIC_ALARM}   # uses AlarmRequest, like ALARM
 STREAM_KINDS = {Kind.LEASE_KEEP_ALIVE, Kind.LEASE_TIME_TO_LIVE, Kind.LEASE_LEASES,
                 *(kind for kind, row in REQUESTS.items() if row.streams)}
 HANDLER_KINDS = {

@@ -53,7 +53,7 @@ def test_responses_equal_the_appliers_while_keys_change(seed: int) -> None:
         member.read()
         for _ in range(4):
             write = maker.put() if maker.flip(0.6) else maker.request()
-            if write.kind not in (Kind.ALARM, Kind.QUARANTINE):
+            if write.kind not in (Kind.ALARM, Kind.AUTOMATIC_ALARM):
                 through_log(member, write)
         member.free()
         member.run()
