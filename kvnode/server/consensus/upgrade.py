@@ -25,6 +25,7 @@ Invariants:
 from __future__ import annotations
 
 from dataclasses import dataclass, field, replace
+from enum import Enum, auto
 from typing import NamedTuple
 
 from kvnode.base import versions
@@ -53,12 +54,19 @@ class Verdict(NamedTuple):
     refusal: str = ""
 
 
+class _Step(Enum):
+    CHECK = auto()
+    REHEARSE = auto()
+    RECORD = auto()
+
+
 @dataclass
 class _Round:
-    request: object
+    step: _Step
+    request: object         # the request that waits for this round, or None
     question: RecordFormat | Rehearsal
-    until: float
-    send_at: float = 0.0
+    until: float            # the deadline for responses
+    send_at: float = 0.0    # when to repeat the question
     formats: dict[int, int] = field(default_factory=dict)   # of the members that have responded
     failures: dict[int, bytes] = field(default_factory=dict)    # of their rehearsals
 
@@ -103,6 +111,7 @@ class Upgrade:
         return (member, term) == (self.node.leader, self.node.term)
 
     def on_question(self, frame: Incoming) -> None:
+        """Record the format that the leader names, and confirm that."""
         question = RecordFormat.decode(frame.payload)
         if self.is_leader(frame.sender, question.term) and self.record(question.format):
             self.members.send(frame.sender, PeerFrame.FORMAT_RECORDED, frame.payload, urgent=True)
@@ -141,32 +150,39 @@ class Upgrade:
         """
         round, in_force = self.round, table.format_in_force
         if round is None or round.request is not request or round.question.term != self.node.term:
-            round = self.start_round(request, table, in_force)
-        if table.members.keys() - round.formats.keys() and self.loop.now < round.until:
+            round = self.start_round(_Step.CHECK, request, table, in_force)
+        silent = table.members.keys() - round.formats.keys()
+        if silent and self.loop.now < round.until:
             self.ask(round, table)
             return None
-        rows, asked = table.members.values(), round.question.format
-        newest = max(asked, *(round.formats.get(row.id, row.format) for row in rows))
+
+        rows = table.members.values()
+        # For a silent member, the table has the format that it last published.
+        readable = [round.formats.get(row.id, row.format) for row in rows]
+        newest = max(round.question.format, *readable)
         if newest == in_force:
             return Verdict(newest)
         if reasons := [why for row in rows if (why := _obstacle(row, round, newest))]:
-            if asked != in_force:
-                self.start_round(None, table, in_force)
+            if round.step != _Step.CHECK:   # A check makes them record the format in force again.
+                self.start_round(_Step.CHECK, None, table, in_force)
             return Verdict(newest, "; ".join(reasons))
-        if asked == newest and isinstance(round.question, RecordFormat):
+
+        asked_for_newest = round.question.format == newest
+        if asked_for_newest and round.step == _Step.RECORD:
             return Verdict(newest)
-        rehearses = asked != newest and migrations_between(table, table._replace(format=newest))
-        self.start_round(request, table, newest, Rehearsal if rehearses else RecordFormat)
+        if not asked_for_newest and migrations_between(table, table._replace(format=newest)):
+            self.start_round(_Step.REHEARSE, request, table, newest)
+        else:
+            self.start_round(_Step.RECORD, request, table, newest)
         return self.check(request, table)
 
-    def start_round(
-        self, request: object, table: MemberTable, format: int,
-        kind: type[RecordFormat | Rehearsal] = RecordFormat,
-    ) -> _Round:
+    def start_round(self, step: _Step, request: object, table: MemberTable, format: int) -> _Round:
+        """Ask all members about a format. A check asks them to record the format in force."""
         self.rounds += 1
+        kind = Rehearsal if step == _Step.REHEARSE else RecordFormat
         question = kind(self.node.term, self.rounds, format)
-        self.round = round = _Round(request, question, self.loop.now + RESPONSE_SECONDS)
-        if kind is RecordFormat and self.record(format):
+        self.round = round = _Round(step, request, question, self.loop.now + RESPONSE_SECONDS)
+        if step != _Step.REHEARSE and self.record(format):
             round.formats[self.node.id] = versions.FORMAT
         self.ask(round, table)
         return round
@@ -186,12 +202,14 @@ class Upgrade:
             self.members.send(member, kind, question.encode(), urgent=True)
 
     def on_result(self, frame: Incoming) -> None:
+        """Note the result of another member's rehearsal, if it belongs to this round."""
         round, result = self.round, Rehearsal.decode(frame.payload)
         if round and _answers(result, round.question) and frame.sender in self.members.last_seen:
             round.formats[frame.sender] = frame.sender_format
             round.failures[frame.sender] = result.failure[:FAILURE_BYTES_MAX]
 
     def on_response(self, frame: Incoming) -> None:
+        """Note that another member has recorded the format of this round."""
         round, question = self.round, RecordFormat.decode(frame.payload)
         if round and question == round.question and frame.sender in self.members.last_seen:
             round.formats[frame.sender] = frame.sender_format
@@ -207,7 +225,7 @@ def _obstacle(member: Member, round: _Round, wanted: int) -> str:
     formats = round.formats
     if failure := round.failures.get(member.id):
         return f"member {who} failed its rehearsal: {failure.decode(errors='replace')}"
-    if member.id not in formats and isinstance(round.question, Rehearsal):
+    if member.id not in formats and round.step == _Step.REHEARSE:
         return f"member {who} has not ended its rehearsal of the migration yet"
     if member.id not in formats:
         silent = "does not respond, or can't write to its disk"
