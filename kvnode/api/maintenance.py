@@ -1,4 +1,4 @@
-"""Handlers of etcdserverpb.Maintenance and kvnodepb.Backups.
+"""Handlers of etcdserverpb.Maintenance.
 
 Responses have a header only where etcd 3.7 sends one, with the same fields filled in.
 """
@@ -6,7 +6,6 @@ Responses have a header only where etcd 3.7 sends one, with the same fields fill
 from __future__ import annotations
 
 import re
-import time
 
 from google.protobuf.message import Message
 
@@ -16,8 +15,7 @@ from kvnode.api.errors import Refused, refusal
 from kvnode.api.node import HashOfKeys, Node
 from kvnode.base.codes import Code, Grpc, Kind
 from kvnode.base.versions import ETCD_CLUSTER_VERSION, ETCD_STORAGE_VERSION, ETCD_VERSION
-from kvnode.net.members import Member, MemberOp
-from kvnode.proto import kvnodepb_pb2 as kvnodepb
+from kvnode.net.members import MemberOp
 from kvnode.proto import rpc_pb2 as rpcpb
 
 _VERSION = re.compile(r"(\d{1,18})\.(\d{1,18})(\.\d+(-[\w.-]+)?(\+[\w.-]+)?)?", re.ASCII)
@@ -145,32 +143,33 @@ def move_leader(node: Node, request: rpcpb.MoveLeaderRequest, reply: Reply) -> N
 def downgrade(node: Node, request: rpcpb.DowngradeRequest, reply: Reply) -> None:
     """Validate or change the etcd version that the cluster reports. No storage format changes."""
     current = node.facts().downgrade
-    major, minor, _ = map(int, (current or ETCD_CLUSTER_VERSION).split("."))
-    target = ""
     if request.action in (request.VALIDATE, request.ENABLE):
-        wanted = _VERSION.fullmatch(request.version)
-        if wanted is None:
-            raise Refused(
-                Grpc.INVALID_ARGUMENT, "etcdserver: wrong downgrade target version format")
-        if (int(wanted[1]), int(wanted[2])) != (major, minor - 1):
-            raise Refused(Grpc.INVALID_ARGUMENT, "etcdserver: invalid downgrade target version")
-        if current:
-            raise Refused(
-                Grpc.FAILED_PRECONDITION, "etcdserver: cluster has a downgrade job in progress")
-        target = f"{major}.{minor - 1}.0"
-    elif request.action != request.CANCEL:
+        target = _downgrade_target(request.version, current)
+    elif request.action == request.CANCEL:
+        target = ""
+    else:
         raise Refused(Grpc.UNKNOWN, "etcdserver: unknown method")
-    own, version = node.member_id, f"{major}.{minor}"
+    version = (current or ETCD_CLUSTER_VERSION).rpartition(".")[0]
     done = reply.then(lambda _: rpcpb.DowngradeResponse(header=node.header(), version=version))
     if request.action == request.VALIDATE or target == current:
-        done(Code.OK, own)
+        done(Code.OK, b"")
     else:
-        node.change_member(MemberOp.DOWNGRADE, own, Member(own, target, ()), done)
+        checked = rpcpb.DowngradeRequest(action=request.action, version=target)
+        node.propose(Kind.DOWNGRADE, checked.SerializeToString(), done, reply.user, reply.author)
 
 
-def record_backup(node: Node, request: kvnodepb.RecordBackupRequest, reply: Reply) -> None:
-    """Store the time of the last backup in the member table. No key or revision changes."""
-    own = next(row for row in node.members() if row.id == node.member_id)
-    taken = max(1, int(time.time()) - request.age_seconds)
-    done = reply.then(lambda _: kvnodepb.RecordBackupResponse(header=node.header()))
-    node.change_member(MemberOp.PUBLISH, own.id, own._replace(backup=taken), done)
+def _downgrade_target(requested: str, current: str) -> str:
+    """Return a requested version such as "3.6" as "3.6.0", or raise Refused with etcd's error.
+
+    `current` is the target of the downgrade in progress, or "".
+    """
+    major, minor, _ = map(int, (current or ETCD_CLUSTER_VERSION).split("."))
+    wanted = _VERSION.fullmatch(requested)
+    if wanted is None:
+        raise Refused(Grpc.INVALID_ARGUMENT, "etcdserver: wrong downgrade target version format")
+    if (int(wanted[1]), int(wanted[2])) != (major, minor - 1):
+        raise Refused(Grpc.INVALID_ARGUMENT, "etcdserver: invalid downgrade target version")
+    if current:
+        raise Refused(
+            Grpc.FAILED_PRECONDITION, "etcdserver: cluster has a downgrade job in progress")
+    return f"{major}.{minor - 1}.0"

@@ -155,8 +155,8 @@ def _member(page: Page, readings: Readings) -> None:
         add(metrics.CERTIFICATE_END, end, certificate=kind)
     for member in readings.members:
         add(metrics.KNOWN_PEERS, 1, Local=local, Remote=f"{member:x}")
-    if facts.backup:
-        add(metrics.BACKUP_AGE, max(0, int(time.time()) - facts.backup))
+    if facts.backup_ms is not None:
+        add(metrics.BACKUP_AGE, max(0, int(time.time() - facts.backup_ms / 1000)))
     else:
         del page.lines[metrics.BACKUP_AGE]
 

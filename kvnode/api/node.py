@@ -84,8 +84,8 @@ class Facts:
     """Why this member's database is being replaced. Empty if the member is not in quarantine."""
     downgrade: str = ""
     """The version that the cluster is downgraded to, if any."""
-    backup: int = 0
-    """The Unix time of the cluster's last backup, or 0 if none is known."""
+    backup_ms: int | None = None
+    """The Unix time of the cluster's last backup, if one is known."""
     format: int = FORMAT_FIRST
     """The format in force."""
     quarantined_peers: frozenset[int] = frozenset()

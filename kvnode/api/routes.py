@@ -29,7 +29,7 @@ HANDLERS: dict[int, Handler] = {
     Kind.SNAPSHOT: maintenance.snapshot,
     Kind.MOVE_LEADER: maintenance.move_leader,
     Kind.DOWNGRADE: maintenance.downgrade,
-    Kind.RECORD_BACKUP: maintenance.record_backup,
+    Kind.RECORD_BACKUP: partial(auth.propose, Kind.RECORD_BACKUP),
     Kind.REVISION_AT: history.revision_at,
     Kind.UPGRADE_STATUS: upgrade.status,
     Kind.UPGRADE_FINISH: upgrade.finish,

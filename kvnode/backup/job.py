@@ -71,5 +71,6 @@ def report(client: Client, backup: Backup) -> None:
     try:
         client.call(Kind.RECORD_BACKUP, message(age), repeats=True)
     except RequestError as error:
-        if error.code != Code.UNKNOWN_KIND:      # etcd does not have this request
+        # etcd does not have this request. And a full disk must not fail a good backup.
+        if error.code not in (Code.UNKNOWN_KIND, Code.NO_SPACE):
             raise

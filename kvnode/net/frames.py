@@ -48,7 +48,6 @@ payload's type. G is a gateway, C consensus and A the applier.
 
 from __future__ import annotations
 
-import re
 import struct
 from collections.abc import Sequence
 from enum import IntEnum, unique
@@ -57,7 +56,7 @@ from typing import NamedTuple
 
 from kvnode.base.codes import Code
 from kvnode.base.errors import DecodeError
-from kvnode.net.members import Member, MemberOp, decode_members
+from kvnode.net.members import Member, MemberOp, decode_members, encode_members
 from kvnode.net.payload import Payload
 
 
@@ -110,7 +109,6 @@ class Role(IntEnum):
 
 ENTRY = struct.Struct("<QQII")
 QUARANTINED = 1
-_VERSION = re.compile(r"[0-9]{1,9}\.[0-9]{1,9}\.0")
 
 
 class Hello(Payload, layout="BIQQQBB"):
@@ -267,12 +265,18 @@ class Members(Payload, layout="Q*"):
 
 
 class ChangeMember(Payload, layout="QQQ*"):
-    """A request to change the member table."""
+    """A request that only the leader can execute."""
 
     token: int
     op: int             # MemberOp
-    member: int
-    table: bytes        # holds `row`
+    member: int         # 0 for FINISH_UPGRADE
+    table: bytes        # net/members: it has the author, and `row` if the operation needs one
+
+    @classmethod
+    def of(
+        cls, token: int, op: int, member: int, row: Member | None, author: bytes
+    ) -> ChangeMember:
+        return cls(token, op, member, encode_members([row] if row else [], author=author))
 
     @property
     def row(self) -> Member | None:
@@ -287,8 +291,6 @@ class ChangeMember(Payload, layout="QQQ*"):
             return
         if row is None or row.id != self.member:
             raise DecodeError("ChangeMember does not describe its member")
-        if self.op == MemberOp.DOWNGRADE and row.name and not _VERSION.fullmatch(row.name):
-            raise DecodeError("ChangeMember has a malformed version")
 
 
 class MemberChanged(Payload, layout="QQQQ*"):

@@ -7,9 +7,7 @@ supervisor start without the protobuf library:
     1  repeated etcdserverpb.Member, with kvnode's own fields from number 1000 on
     2  repeated id of a removed member
     3  the format in force (base/versions); absent until a new cluster has chosen it
-    4  the target version of a downgrade
-    5  the time of the last backup
-    6  only in requests and changes: who asked for it (base/authors); absent if a node did
+    4  only in requests and changes: who asked for it (base/authors); absent if a node did
 
 Invariants:
   1. Equal tables have equal bytes: members and URLs are sorted, and empty fields are left out.
@@ -23,15 +21,34 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 from enum import IntEnum
-from typing import Any, NamedTuple
+from typing import NamedTuple, TypeVar
 
 from kvnode._core.codec.messages import decode_fields
 from kvnode.base.errors import DecodeError
 from kvnode.base.limits import NAME_BYTES_MAX
 from kvnode.base.protobuf_wire import encode_fields
 
-_MEMBERS, _REMOVED, _FORMAT, _DOWNGRADE, _BACKUP, _AUTHOR = 1, 2, 3, 4, 5, 6
-_MEMBER_FIELDS = (1, 2, 3, 4, 5, 1000, 1001, 1002, 1003, 1004, 1005)    # in the order of `Member`
+_Value = TypeVar("_Value", int, bytes)
+
+
+class _TableField(IntEnum):
+    MEMBERS = 1
+    REMOVED = 2
+    FORMAT = 3
+    AUTHOR = 4
+
+
+class _MemberField(IntEnum):
+    ID = 1
+    NAME = 2
+    PEER_URLS = 3
+    CLIENT_URLS = 4
+    LEARNER = 5
+    ZMQ_URLS = 1000
+    PROMOTE = 1001
+    INCARNATION = 1002
+    FORMAT = 1003
+    VERSION = 1004
 
 
 class MemberOp(IntEnum):
@@ -41,10 +58,9 @@ class MemberOp(IntEnum):
     REMOVE = 2
     UPDATE = 3
     PROMOTE = 4
-    PUBLISH = 5          # a member reports its name, client URLs, incarnation or a backup
+    PUBLISH = 5          # a member reports its name, client URLs, incarnation and version
     MOVE_LEADER = 6
-    DOWNGRADE = 7        # the member's name holds the target version; an empty name cancels
-    FINISH_UPGRADE = 8
+    FINISH_UPGRADE = 7
 
 
 class Member(NamedTuple):
@@ -57,9 +73,8 @@ class Member(NamedTuple):
     learner: bool = False
     zmq_urls: tuple[str, ...] = ()
     promote: bool = False   # the learner becomes a voter automatically
-    starts: int = 0         # its last known incarnation (net/peer_frames)
+    incarnation: int = 0    # of its last known start (net/peer_frames)
     format: int = 0         # the newest format that it can read
-    backup: int = 0         # only in changes: the new value of the table's `backup`
     version: str = ""       # of its kvnode
 
 
@@ -69,39 +84,27 @@ class Table(NamedTuple):
     members: list[Member]
     removed: frozenset[int]
     format: int             # 0 if the field is absent
-    downgrade: str | None   # None if the field is absent; "" cancels a downgrade
-    backup: int             # seconds since 1970, or 0 if no backup is known
 
 
 def encode_members(
-    members: Iterable[Member], removed: Iterable[int] = (), format: int = 0,
-    downgrade: str | None = None, backup: int = 0,
+    members: Iterable[Member], removed: Iterable[int] = (), format: int = 0, author: bytes = b""
 ) -> bytes:
     """Encodes a member table."""
-    fields: list[tuple[int, Any]] = [(_MEMBERS, _encode_member(row)) for row in sorted(members)]
-    fields += [(_REMOVED, member) for member in sorted(removed)]
-    if format:
-        fields.append((_FORMAT, format))
-    if downgrade is not None:
-        fields.append((_DOWNGRADE, downgrade))
-    if backup:
-        fields.append((_BACKUP, backup))
-    return encode_fields(fields)
+    return _encode_unless_empty(
+        *((_TableField.MEMBERS, _encode_member(member)) for member in sorted(members)),
+        *((_TableField.REMOVED, member_id) for member_id in sorted(removed)),
+        (_TableField.FORMAT, format),
+        (_TableField.AUTHOR, author),
+    )
 
 
 def decode_table(data: bytes) -> Table:
-    """The inverse of `encode_members`. Errors: DecodeError."""
-    fields = decode_fields(data)
-
-    def values(number: int, kind: type) -> Any:
-        return (value for found, value in fields if found == number and isinstance(value, kind))
-
+    """Decodes a member table. Errors: DecodeError."""
+    fields = _Fields(data)
     return Table(
-        [_decode_member(row) for row in values(_MEMBERS, bytes)],
-        frozenset(values(_REMOVED, int)),
-        next(values(_FORMAT, int), 0),
-        next((text.decode("ascii", "replace") for text in values(_DOWNGRADE, bytes)), None),
-        next(values(_BACKUP, int), 0),
+        members=[_decode_member(row) for row in fields.repeated(_TableField.MEMBERS, bytes)],
+        removed=frozenset(fields.repeated(_TableField.REMOVED, int)),
+        format=fields.single(_TableField.FORMAT, int),
     )
 
 
@@ -110,43 +113,67 @@ def decode_members(data: bytes) -> list[Member]:
     return decode_table(data).members
 
 
-def encode_author(author: bytes) -> bytes:
-    """Returns the field for an author, to be appended to a table."""
-    return encode_fields([(_AUTHOR, author)] if author else [])
-
-
 def decode_author(data: bytes) -> bytes:
-    """Returns a table's author, or b"". Errors: DecodeError."""
-    found = dict(decode_fields(data)).get(_AUTHOR)
-    return found[: 1 + NAME_BYTES_MAX] if isinstance(found, bytes) else b""
+    """Returns the author of a request or a change, or b"". Errors: DecodeError."""
+    return _Fields(data).single(_TableField.AUTHOR, bytes)[: 1 + NAME_BYTES_MAX]
 
 
 def _encode_member(member: Member) -> bytes:
-    fields: list[tuple[int, Any]] = [(1, member.id)]
-    for number, value in zip(_MEMBER_FIELDS[1:], member[1:], strict=True):
-        if isinstance(value, tuple | list):
-            fields += [(number, url) for url in sorted(value)]
-        elif value:
-            fields.append((number, value))
-    return encode_fields(fields)
+    return _encode_unless_empty(
+        (_MemberField.ID, member.id),
+        (_MemberField.NAME, member.name),
+        *((_MemberField.PEER_URLS, url) for url in sorted(member.peer_urls)),
+        *((_MemberField.CLIENT_URLS, url) for url in sorted(member.client_urls)),
+        (_MemberField.LEARNER, member.learner),
+        *((_MemberField.ZMQ_URLS, url) for url in sorted(member.zmq_urls)),
+        (_MemberField.PROMOTE, member.promote),
+        (_MemberField.INCARNATION, member.incarnation),
+        (_MemberField.FORMAT, member.format),
+        (_MemberField.VERSION, member.version),
+    )
 
 
 def _decode_member(data: bytes) -> Member:
-    values: dict[int, Any] = dict(zip(_MEMBER_FIELDS, Member(0, "", ()), strict=True))
-    urls: dict[int, list[str]] = {}
+    fields = _Fields(data)
     try:
-        for number, value in decode_fields(data):
-            match values.get(number), value:
-                case int() as old, int():
-                    values[number] = type(old)(value)   # int or bool
-                case str(), bytes() as name:
-                    values[number] = name.decode()
-                case tuple(), bytes() as url:
-                    urls.setdefault(number, []).append(url.decode())
+        member = Member(
+            id=fields.single(_MemberField.ID, int),
+            name=fields.single(_MemberField.NAME, bytes).decode(),
+            peer_urls=fields.texts(_MemberField.PEER_URLS),
+            client_urls=fields.texts(_MemberField.CLIENT_URLS),
+            learner=bool(fields.single(_MemberField.LEARNER, int)),
+            zmq_urls=fields.texts(_MemberField.ZMQ_URLS),
+            promote=bool(fields.single(_MemberField.PROMOTE, int)),
+            incarnation=fields.single(_MemberField.INCARNATION, int),
+            format=fields.single(_MemberField.FORMAT, int),
+            version=fields.single(_MemberField.VERSION, bytes).decode(),
+        )
     except UnicodeDecodeError as error:
         raise DecodeError("members: a name or URL is not UTF-8") from error
-    values |= {number: tuple(found) for number, found in urls.items()}
-    member = Member(*values.values())
     if not member.id:
         raise DecodeError("members: a member has no id")
     return member
+
+
+def _encode_unless_empty(*fields: tuple[int, int | bytes | str]) -> bytes:
+    return encode_fields((number, value) for number, value in fields if value)
+
+
+class _Fields:
+    """The fields of a protobuf message. A value of the wrong type counts as an unknown field."""
+
+    def __init__(self, data: bytes) -> None:
+        self._by_number: dict[int, list[int | bytes]] = {}
+        for number, value in decode_fields(data):
+            self._by_number.setdefault(number, []).append(value)
+
+    def repeated(self, number: int, kind: type[_Value]) -> list[_Value]:
+        return [value for value in self._by_number.get(number, ()) if isinstance(value, kind)]
+
+    def single(self, number: int, kind: type[_Value]) -> _Value:
+        """As in protobuf, the last value counts, and an absent field is 0 or empty."""
+        values = self.repeated(number, kind)
+        return values[-1] if values else kind()
+
+    def texts(self, number: int) -> tuple[str, ...]:
+        return tuple(value.decode() for value in self.repeated(number, bytes))

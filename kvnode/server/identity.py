@@ -179,7 +179,7 @@ def adopt_format(layout: Layout, table: MemberTable) -> None:
 def has_started(table: MemberTable, member: int) -> bool:
     """Returns whether the table shows that the member has run before, or was removed."""
     row = table.members.get(member)
-    return member in table.removed or (row is not None and row.starts > 0)
+    return member in table.removed or (row is not None and row.incarnation > 0)
 
 
 def _refuse_if_started(

@@ -181,8 +181,8 @@ def _adopt_published_starts(layout: Layout, wal: Log, survivor: Survivor) -> Non
             tables.append(tables[-1].apply(decode_change(data)))
     starts = survivor.starts
     for table in tables:
-        if (row := table.members.get(survivor.member)) and row.starts:
-            starts = with_start(starts, row.starts)
+        if (row := table.members.get(survivor.member)) and row.incarnation:
+            starts = with_start(starts, row.incarnation)
     raw = read_identity_file(layout)
     write_identity_file(layout, raw | {"starts": starts.hex(" ", START_BYTES)})
 

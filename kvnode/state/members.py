@@ -22,14 +22,11 @@ from kvnode.raft.configuration import ChangeType, ConfigurationChange
 
 
 class MemberTable(NamedTuple):
-    """The members by id, the removed ids, the format (0 until a new cluster has chosen it), the
-    target version of a downgrade, and the time of the last backup in seconds since 1970."""
+    """The members by id, the removed ids, and the format (0 until a new cluster has chosen it)."""
 
     members: Mapping[int, Member] = {}
     removed: frozenset[int] = frozenset()
     format: int = 0
-    downgrade: str = ""
-    backup: int = 0
 
     @classmethod
     def of(cls, members: Iterable[Member]) -> MemberTable:
@@ -39,8 +36,8 @@ class MemberTable(NamedTuple):
     @classmethod
     def decode(cls, data: bytes) -> MemberTable:
         """Inverse of `encode`; raises DecodeError only."""
-        rows, removed, format, downgrade, backup = decode_table(data)
-        return cls(cls.of(rows).members, removed, format, downgrade or "", backup)
+        table = decode_table(data)
+        return cls.of(table.members)._replace(removed=table.removed, format=table.format)
 
     @property
     def format_in_force(self) -> int:
@@ -49,38 +46,34 @@ class MemberTable(NamedTuple):
 
     def encode(self) -> bytes:
         """Returns the table in its stored form."""
-        return encode_members(
-            self.members.values(), self.removed, self.format, self.downgrade or None, self.backup)
+        return encode_members(self.members.values(), self.removed, self.format)
 
     def apply(self, change: ConfigurationChange) -> MemberTable:
         """Returns the table after a committed change, whose context describes its members."""
-        rows, _, format, downgrade, _ = decode_table(change.context)
-        given = {row.id: row._replace(backup=0) for row in rows}
+        context = decode_table(change.context)
+        given = {row.id: row for row in context.members}
         members, removed = dict(self.members), set(self.removed)
         if change.replace:
             removed |= members.keys() - {member for _, member in change.changes}
             members.clear()
-        for kind, number in change.changes:
-            known = members.get(number) or self.members.get(number)
+        for kind, member_id in change.changes:
+            known = members.get(member_id) or self.members.get(member_id)
             if kind == ChangeType.REMOVE:
-                members.pop(number, None)
-                removed.add(number)
+                members.pop(member_id, None)
+                removed.add(member_id)
             elif kind in (ChangeType.ADD_VOTER, ChangeType.ADD_LEARNER):
                 learner = kind == ChangeType.ADD_LEARNER
-                row = given.get(number) or known or Member(number, "", ())
-                members[number] = row._replace(learner=learner, promote=learner and row.promote)
+                row = given.get(member_id) or known or Member(member_id, "", ())
+                members[member_id] = row._replace(learner=learner, promote=learner and row.promote)
             elif known is None:
                 continue
             elif kind == ChangeType.PROMOTE:
-                members[number] = known._replace(learner=False, promote=False)
-            elif number in given:
-                row = given[number]
-                members[number] = row._replace(learner=known.learner, promote=known.promote)
+                members[member_id] = known._replace(learner=False, promote=False)
+            elif member_id in given:
+                row = given[member_id]
+                members[member_id] = row._replace(learner=known.learner, promote=known.promote)
         return MemberTable(
-            dict(sorted(members.items())), frozenset(removed), max(self.format, format),
-            self.downgrade if downgrade is None else downgrade,
-            next((row.backup for row in rows if row.backup), self.backup),
-        )
+            dict(sorted(members.items())), frozenset(removed), max(self.format, context.format))
 
     def holder_of(self, peer_urls: Iterable[str], but: int = 0) -> Member | None:
         """Returns a member other than `but` that has one of these peer URLs."""

@@ -211,7 +211,8 @@ def start_counts_not_recorded(patch: Patch) -> None:
     def apply(table: MemberTable, change: ConfigurationChange) -> MemberTable:
         moved = original(table, change)
         return MemberTable.of(
-            row._replace(starts=table.members[row.id].starts if row.id in table.members else 0)
+            row._replace(
+                incarnation=table.members[row.id].incarnation if row.id in table.members else 0)
             for row in moved.members.values())._replace(removed=moved.removed)
 
     patch.setattr(MemberTable, "apply", apply)

@@ -240,7 +240,7 @@ class Checks:
             known = self.entries[entry.index] = entry
             if entry.type == ENTRY_CONFIGURATION:
                 for row in decode_members(decode_change(entry.data).context):
-                    self.published[row.id].append((entry.index, row.starts))
+                    self.published[row.id].append((entry.index, row.incarnation))
         if known != entry:
             self.fail(f"{member.id} applies a different entry {entry.index} than other members")
         self.last_applied = max(self.last_applied, entry.index)

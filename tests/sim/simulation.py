@@ -220,7 +220,7 @@ class Simulation:
         if len(states) != 1 or not all(m.up for m in here):
             return False
         table = leader.consensus.membership.table.members
-        known = {row.id: row.starts for row in table.values()}
+        known = {row.id: row.incarnation for row in table.values()}
         # A single member does not publish its start count.
         return len(table) == 1 or all(
             known.get(m.id, m.incarnation) == m.incarnation for m in here)

@@ -152,7 +152,7 @@ class Cluster:
         """Returns the start count of each member, as recorded in the database of `node`."""
         table = decode_members(
             read_database(node, lambda txn: txn.get(TREE_META, b"members") or b""))
-        return {str(member.id): starts_of(member.starts) for member in table}
+        return {str(member.id): starts_of(member.incarnation) for member in table}
 
     def fsck(self) -> None:
         """Runs `kvnode verify` on every member. They must be stopped."""

@@ -65,7 +65,7 @@ def readings() -> Readings:
     gateways[1].store(metrics.LAST_PROBE, [PROBE_FAILED], **probe)
     return Readings(
         member_id=0xABC,
-        facts=Facts(1000, 500, 1 << 31, 0xABC, 20, 19, 2, backup=1, silences={"applier": 1.5}),
+        facts=Facts(1000, 500, 1 << 31, 0xABC, 20, 19, 2, backup_ms=1, silences={"applier": 1.5}),
         regions=[FakeRegion(RESTARTS=1), applier, consensus, FakeRegion(), *gateways],
         use=Use(1.5, 1 << 20, 1 << 30, 30, 1024, 1.7e9),
         keys=12,

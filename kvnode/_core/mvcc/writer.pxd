@@ -28,6 +28,8 @@ cdef enum:
     EVENT_LEASE_CHECKPOINT = 12
     EVENT_AUTH = 13
     EVENT_STAMP = 14
+    EVENT_DOWNGRADE = 15
+    EVENT_BACKUP = 16
 
 # What the stamp of the current request is made from.
 ctypedef struct Signature:

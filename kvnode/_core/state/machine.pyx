@@ -23,6 +23,8 @@ The state machine keeps these values in TREE_META. Numbers are little-endian u64
     "members"  the member table that the caller passes with an entry (net/members)
     "cluster"  cluster id
     "eras"     the times of the revisions (mvcc/eras); missing before the first one
+    "backup"   the Unix time of the last backup in ms; missing before the first one
+    "downgrade"  the etcd version that a downgrade has set, such as "3.6.0"; else empty or missing
 
 Each group is first looked up in its session's window. If it was executed before, the stored outcome
 answers it. Otherwise its requests run in order and the outcome is stored. A refused group changes
@@ -48,7 +50,7 @@ to free or raise an alarm.
 
 from libc.stdint cimport int64_t, uint32_t
 from libc.stdlib cimport free, realloc
-from libc.string cimport memset, strlen
+from libc.string cimport memset
 
 from kvnode._core.auth.grants cimport grants_need, grants_on, grants_set_epoch
 from kvnode._core.auth.records cimport auth_tree
@@ -86,6 +88,7 @@ from kvnode._core.shared.request_meters cimport (
 from kvnode._core.state.outcomes cimport outcome_requests, put_results
 from kvnode._core.state.requests cimport (
     ALARM_AUTOMATIC, ALARM_CORRUPT, Alarm, alarms_changed, exec_free, exec_init, exec_request,
+    put_meta,
 )
 from kvnode._core.state.sessions cimport (
     SESSION_CLIENT, SESSION_WINDOW, Session, SessionLimits, session_admits, session_find,
@@ -360,37 +363,32 @@ cdef inline void sample_hash(Loop *m) noexcept nogil:
 
 # --- TREE_META ------------------------------------------------------------------------------------
 
-cdef int put_meta(Loop *m, const char *name, const void *p, size_t n) except -1 nogil:
-    cdef kv_slice key = kv_slice(<const uint8_t *>name, strlen(name))
-    must(m.x.w.ops.put(m.x.w.txn, TREE_META, key, kv_slice(<const uint8_t *>p, n)))
-
-
 cdef int store_compact(Loop *m) except -1 nogil:
     cdef uint64_t[4] row = [m.x.w.compacted, m.x.cursor_main, m.x.cursor_sub, m.x.freed]
     if m.x.cursor_main == m.x.pass_limit:
         row[2] |= AT_LIMIT
     m.x.compact_dirty = False
-    put_meta(m, "compact", row, sizeof(row))
+    put_meta(&m.x, "compact", row, sizeof(row))
 
 
 cdef int store_state(Loop *m) except -1 nogil:
     """Writes the state that is held in memory. Every transaction of `apply` ends with this."""
     cdef uint64_t[2] applied = [m.applied_index, m.applied_term]
     cdef uint64_t[2] rev = [m.x.w.revision, m.x.grants.epoch]
-    put_meta(m, "applied", applied, 16)
-    put_meta(m, "rev", rev, 8 if m.x.grants.epoch == EPOCH_FIRST else 16)
-    put_meta(m, "hash", &m.x.w.hash, 8)
+    put_meta(&m.x, "applied", applied, 16)
+    put_meta(&m.x, "rev", rev, 8 if m.x.grants.epoch == EPOCH_FIRST else 16)
+    put_meta(&m.x, "hash", &m.x.w.hash, 8)
     if m.saved_stored != m.x.budget.stored:
         m.saved_stored = m.x.budget.stored
-        put_meta(m, "stored", &m.saved_stored, 8)
+        put_meta(&m.x, "stored", &m.saved_stored, 8)
     if m.x.compact_dirty:
         store_compact(m)
     if m.members.n:
-        put_meta(m, "members", m.members.p, m.members.n)
+        put_meta(&m.x, "members", m.members.p, m.members.n)
         m.members.n = 0
     if m.x.alarms_dirty:
         m.x.alarms_dirty = False
-        put_meta(m, "alarms", m.x.alarms.p, m.x.alarms.n)
+        put_meta(&m.x, "alarms", m.x.alarms.p, m.x.alarms.n)
     must(eras_store(&m.x.w.eras, m.x.w.ops, m.x.w.txn))
     counter_flush(&m.x.w.counter, m.x.w.txn)
     sessions_flush(&m.x.sessions, m.x.w.ops, m.x.w.txn)
@@ -429,7 +427,7 @@ cdef int check_cluster(Loop *m, uint64_t cluster_id) except -1:
     """Checks the stored cluster id, or commits it if the store is new."""
     cdef kv_slice value
     if not exists(m.x.w.ops.get(m.x.w.txn, TREE_META, slice_of(b"cluster"), &value)):
-        put_meta(m, "cluster", &cluster_id, 8)
+        put_meta(&m.x, "cluster", &cluster_id, 8)
         return must(commit(m))
     if value.n != 8:
         raise_for(REC_CORRUPT)

@@ -52,6 +52,8 @@ ctypedef struct Exec:
 
 cdef void exec_init(Exec *x, const kv_store *ops) noexcept nogil
 cdef void exec_free(Exec *x) noexcept nogil
+# Stores `n` bytes under a name in TREE_META. machine.pyx lists the names.
+cdef int put_meta(Exec *x, const char *name, const void *p, size_t n) except -1 nogil
 # Sets no_space and corrupt from x.alarms.
 cdef void alarms_changed(Exec *x) noexcept nogil
 

@@ -31,8 +31,8 @@ Such a CORRUPT blocks nothing here, because that member applies nothing and the 
 If a client raises the same alarm, it applies to the whole cluster.
 """
 
-from libc.stdint cimport int64_t
-from libc.string cimport memcpy, memset
+from libc.stdint cimport int64_t, uint8_t
+from libc.string cimport memcpy, memset, strlen
 
 from kvnode._core.auth.grants cimport (
     grants_free, grants_init, grants_on, grants_request, grants_set_epoch,
@@ -43,7 +43,7 @@ from kvnode._core.bytes.buf cimport (
     kv_rd_init, kv_slice,
 )
 from kvnode._core.bytes.protobuf_fields cimport (
-    Fields, decode_status, fields_of, next_field, read_bool, read_bytes,
+    Fields, decode_status, fields_of, next_field, read_bool, read_bytes, read_enum, read_int,
 )
 from kvnode._core.codec.request_checks cimport (
     Shape, check_delete_range, check_publication, check_put, check_range, check_txn,
@@ -65,20 +65,28 @@ from kvnode._core.mvcc.records cimport SCRATCH_KEEP, check_memory, must
 from kvnode._core.mvcc.stamps cimport replace_new_author
 from kvnode._core.mvcc.txn_executor cimport txn_has_put, txn_run
 from kvnode._core.mvcc.writer cimport (
-    EVENT_ALARM_CLEAR, EVENT_ALARM_SET, EVENT_AUTH, EVENT_COMPACT, Signature, fold_event,
-    read_range, write_delete, write_put, writer_end, writer_free, writer_init, writer_seen,
+    EVENT_ALARM_CLEAR, EVENT_ALARM_SET, EVENT_AUTH, EVENT_BACKUP, EVENT_COMPACT, EVENT_DOWNGRADE,
+    Signature, fold_event, read_range, write_delete, write_put, writer_end, writer_free,
+    writer_init, writer_seen,
 )
 from kvnode._core.shared.codes cimport *
 from kvnode._core.state.outcomes cimport put_response
 from kvnode._core.state.sessions cimport (
     session_close, session_open, sessions_end, sessions_free, splice,
 )
+from kvnode._core.storage.store cimport TREE_META
+
+import re
 
 cdef enum:
     # AlarmRequest.action
     ACTION_GET = 0
     ACTION_ACTIVATE = 1
     ACTION_DEACTIVATE = 2
+
+    # DowngradeRequest.action
+    DOWNGRADE_ENABLE = 1
+    DOWNGRADE_CANCEL = 2
 
 # Each gateway enforces its own --max-txn-ops. In the log, only the budget limits a transaction.
 cdef int64_t TXN_OPS_UNBOUNDED = <int64_t>1 << 40
@@ -104,6 +112,12 @@ cdef void exec_free(Exec *x) noexcept nogil:
     kv_buf_free(&x.refused)
     kv_buf_free(&x.leases)
     kv_buf_free(&x.alarms)
+
+
+cdef int put_meta(Exec *x, const char *name, const void *p, size_t n) except -1 nogil:
+    cdef kv_slice key = kv_slice(<const uint8_t *>name, strlen(name))
+    must(x.w.ops.put(x.w.txn, TREE_META, key, kv_slice(<const uint8_t *>p, n)))
+    return 0
 
 
 cdef inline const RespHeader *header(Exec *x) noexcept nogil:
@@ -390,6 +404,45 @@ cdef int do_auth(Exec *x, int kind, kv_slice body) except -1 nogil:
     return code
 
 
+# --- downgrades and backups -----------------------------------------------------------------------
+# Alarms do not block these requests, because each only overwrites one small value.
+
+cdef bint is_version(kv_slice text) except -1 with gil:
+    return text.n != 0 and re.fullmatch(rb"\d{1,9}\.\d{1,9}\.0", text.p[:text.n]) is not None
+
+
+cdef int do_downgrade(Exec *x, kv_slice body) except -1 nogil:
+    """Sets or clears the target version. api/maintenance decides which version is allowed."""
+    cdef Fields f = fields_of(body.p, body.n)
+    cdef int32_t action = 0
+    cdef kv_slice version = kv_slice(body.p, 0)
+    while next_field(&f):
+        read_enum(&f, 1, &action)
+        read_bytes(&f, 2, &version)
+    cdef bint enables = action == DOWNGRADE_ENABLE and is_version(version)
+    cdef bint cancels = action == DOWNGRADE_CANCEL and version.n == 0
+    if decode_status(&f) or not (enables or cancels):
+        return CODE_MALFORMED
+    put_meta(x, "downgrade", version.p, version.n)
+    fold_event(&x.w.hash, EVENT_DOWNGRADE, 0, 0, 0, version.p, version.n)
+    return CODE_OK
+
+
+cdef int do_record_backup(Exec *x, kv_slice body) except -1 nogil:
+    """Stores when a backup was taken: the leader's time, less the age in the request."""
+    cdef Fields f = fields_of(body.p, body.n)
+    cdef uint64_t age_seconds = 0, taken_ms = 0
+    while next_field(&f):
+        read_int(&f, 1, <int64_t *>&age_seconds)
+    if decode_status(&f):
+        return CODE_MALFORMED
+    if age_seconds <= x.clock_ms // 1000:
+        taken_ms = x.clock_ms - age_seconds * 1000
+    put_meta(x, "backup", &taken_ms, sizeof(taken_ms))
+    fold_event(&x.w.hash, EVENT_BACKUP, taken_ms, 0, 0, NULL, 0)
+    return CODE_OK
+
+
 # --- one request ----------------------------------------------------------------------------------
 
 cdef int dispatch(Exec *x, int kind, kv_slice body, uint32_t user, kv_buf *out) except -1 nogil:
@@ -423,6 +476,10 @@ cdef int dispatch(Exec *x, int kind, kv_slice body, uint32_t user, kv_buf *out) 
         code = do_lease_revoke(x, body)
     elif kind == KIND_LEASE_CHECKPOINT:
         code = do_lease_checkpoint(x, body)
+    elif kind == KIND_DOWNGRADE:
+        code = do_downgrade(x, body)
+    elif kind == KIND_RECORD_BACKUP:
+        code = do_record_backup(x, body)
     elif KIND_AUTH_ENABLE <= kind <= KIND_ROLE_REVOKE_PERMISSION or kind == KIND_TOKENS:
         code = do_auth(x, kind, body)
     if code == CODE_OK and out != NULL and not x.tail.err:

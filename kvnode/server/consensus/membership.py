@@ -38,7 +38,7 @@ from kvnode.base.limits import LEARNERS_JOINING_MAX, MEMBERS_MAX
 from kvnode.base.ports import reachable_zmq_urls
 from kvnode.net.frames import ChangeMember, Frame, MemberChanged, Members
 from kvnode.net.link import Endpoint, Peer
-from kvnode.net.members import Member, MemberOp, decode_author, encode_author, encode_members
+from kvnode.net.members import Member, MemberOp, decode_author, encode_members
 from kvnode.net.peer_frames import PeerFrame, later_start
 from kvnode.net.peer_header import Incoming
 from kvnode.net.senders import WAS_REMOVED, older_copy_text
@@ -66,21 +66,24 @@ PROMOTE_SECONDS = 0.2
 FIRST = 1                   # index of the founders' first entry
 JOINING_LAG_MAX = 64        # entries that a learner may lack when it is promoted automatically
 GOODBYE_SECONDS = 1.0       # time for a removed member to send its last messages
+REASON_BYTES_MAX = 300      # of another member's reason to refuse this one
 LATE_SECONDS = 1.0          # time for a former leader to respond to changes that it committed
 
 
 @dataclass(slots=True)
 class MemberRequest:
-    op: int
-    member: int
-    since: float
-    row: Member | None = None
+    """A request from its arrival until its response."""
+
+    op: int                 # MemberOp
+    member: int             # the id of the member that it concerns
+    since: float            # when it arrived
+    row: Member | None = None                       # for ADD, UPDATE and PUBLISH
     send: Callable[[bytes], object] | None = None   # None for this member's own requests
     token: int = 0          # identifies the request to its sender
     author: bytes = b""
     term: int = 0           # of its entry, once it is in the log
-    sent_to: int = 0
-    lost: float = 0.0       # when `sent_to` stopped being the leader
+    sent_to: int = 0        # the leader to which it was forwarded
+    leader_lost_at: float | None = None             # when `sent_to` stopped being the leader
     detail: bytes = b""     # of its refusal
 
     def reply(self, code: int, index: int = 0, member: int = 0) -> None:
@@ -123,7 +126,14 @@ def warn_if_moved(start: Start, table: MemberTable) -> None:
             "has moved, see docs/guides/operations.md#the-addresses-have-changed")
 
 
+def count_started(members: list[Member]) -> int:
+    """Count the members that have started. As in etcd, an added member has no name until then."""
+    return len([member for member in members if member.name])
+
+
 class Membership:
+    """A request waits in `requests`, and then moves to `in_log`, `forwarded` or `moving`."""
+
     def __init__(
         self, start: Start, loop: Loop, node: Node, server: Endpoint, gateways: list[Peer],
         members: MemberLinks, starts: Starts, upgrade: Upgrade, end: Callable[[int], None],
@@ -138,17 +148,17 @@ class Membership:
         self.starts = starts
         self.end_process = end
         self.table = founders(start)
-        self.table_index = 0
+        self.table_index = 0        # the applied index at which the applier sent `table`
         self.checked_index = 0      # the last table_index with this member's current attributes
         self.requests: deque[MemberRequest] = deque()
         self.in_log: dict[int, MemberRequest] = {}  # proposed in this term, by index
-        self.term = 0
-        self.sent: dict[int, MemberRequest] = {}    # forwarded to the leader, by number
-        self.numbers = 0
+        self.term = 0               # the term in which this member leads, or 0
+        self.forwarded: dict[int, MemberRequest] = {}   # to the leader, by token
+        self.last_token = 0
         self.moving: MemberRequest | None = None    # the leadership transfer in progress
         self.timeout = 2 * start.config.election_timeout / 1000
         self.promote_at = self.publish_at = 0.0
-        self.ending = ""
+        self.ending = ""            # why this member is about to stop
         self.upgrade = upgrade
         handlers = members.handlers
         handlers[PeerFrame.MEMBER_REQUEST] = self.on_forwarded
@@ -183,8 +193,8 @@ class Membership:
         if self.start.member in self.table.removed:
             self.end(WAS_REMOVED)
         own = self.table.members.get(self.start.member)
-        if own is not None and not self.starts.own().includes(own.starts):
-            self.end(older_copy_text(own.id, self.start.incarnation, own.starts), EXIT_FATAL)
+        if own is not None and not self.starts.own().includes(own.incarnation):
+            self.end(older_copy_text(own.id, self.start.incarnation, own.incarnation), EXIT_FATAL)
 
     def connect(self) -> None:
         """Update the peer sockets to match the table.
@@ -197,7 +207,7 @@ class Membership:
         table, removed = self.table.members, self.table.removed
         for member in removed:
             self.starts.known.pop(member, None)
-        self.starts.learn({m.id: m.starts for m in table.values()})
+        self.starts.learn({m.id: m.incarnation for m in table.values()})
         urls = {m.id: m.peer_urls for m in table.values()}
         # Without its database, a sole founder knows the later members only from the configuration.
         has_others = bool(removed) or len(self.node.configuration.members()) > 1
@@ -231,7 +241,7 @@ class Membership:
         if frame.kind == PeerFrame.OLD_COPY and frame.sender in self.members.admitted:
             raise PeerError("it has recorded this start, but now calls it an older copy: check "
                             "whether its data directory was replaced")
-        why = frame.payload[:300].decode(errors="replace")
+        why = frame.payload[:REASON_BYTES_MAX].decode(errors="replace")
         if frame.kind == PeerFrame.OLD_VERSION:     # a newer kvnode can still use the directory
             log.error(why)
             self.end_process(status)
@@ -297,7 +307,7 @@ class Membership:
     def on_response(self, frame: Incoming) -> None:
         """Pass on the leader's response to a forwarded request."""
         changed = MemberChanged.decode(frame.payload)
-        if request := self.sent.pop(changed.token, None):
+        if request := self.forwarded.pop(changed.token, None):
             request.detail = changed.detail
             request.reply(changed.code, changed.index, changed.member)
 
@@ -321,9 +331,9 @@ class Membership:
             for at, request in list(self.in_log.items()):
                 if at > node.log.committed or not node.log.matches(at, Term(request.term)):
                     self.in_log.pop(at).reply(Code.LEADER_CHANGED)
-        for request in self.sent.values():
-            if request.sent_to != node.leader:
-                request.lost = request.lost or self.loop.now
+        for request in self.forwarded.values():
+            if request.sent_to != node.leader and request.leader_lost_at is None:
+                request.leader_lost_at = self.loop.now
 
     def turn(self) -> None:
         """Process the queued requests in order, until one has to wait."""
@@ -344,22 +354,23 @@ class Membership:
         if uncommitted or self.table_lags() or self.in_log:
             return False   # invariant 1
         code = self.try_change(request)
-        if code is not None and code != Code.OK:
+        if code is None:
+            return False
+        if code != Code.OK:
             if request.op == MemberOp.PROMOTE and code in metrics.PROMOTE_REFUSALS:
                 metrics.PROMOTIONS_REFUSED.add(series=metrics.PROMOTE_REFUSALS.index(code))
             request.reply(code)
-        return code is not None
+        return True
 
     def forward(self, request: MemberRequest, leader: int) -> bool:
         """Send a request to the leader, and return whether it was sent."""
-        self.numbers += 1
-        rows = encode_members([request.row]) if request.row is not None else b""
-        rows += encode_author(request.author)
-        change = ChangeMember(self.numbers, request.op, request.member, rows)
+        self.last_token += 1
+        change = ChangeMember.of(
+            self.last_token, request.op, request.member, request.row, request.author)
         if not self.members.send(leader, PeerFrame.MEMBER_REQUEST, change.encode(), urgent=True):
             return False
         request.sent_to = leader
-        self.sent[self.numbers] = request
+        self.forwarded[self.last_token] = request
         return True
 
     def move_leader(self, request: MemberRequest) -> None:
@@ -381,8 +392,8 @@ class Membership:
 
     def try_change(self, request: MemberRequest) -> Code | None:
         """Check and propose a change. Return OK once appended, None to retry, or an error code."""
-        op, number, row = request.op, request.member, request.row
-        known = self.table.members.get(number)
+        op, row = request.op, request.row
+        known = self.table.members.get(request.member)
         if op == MemberOp.ADD:
             assert row is not None
             return self.try_add(request, row)
@@ -398,18 +409,15 @@ class Membership:
                 return Code.MEMBER_NOT_LEARNER
             return self.propose(request, ChangeType.PROMOTE, None)
         assert row is not None
-        if op == MemberOp.DOWNGRADE:
-            return self.propose(request, ChangeType.UPDATE, None, row.name)
         if op == MemberOp.UPDATE:
-            if self.table.holder_of(row.peer_urls, but=number) is not None:
+            if self.table.holder_of(row.peer_urls, but=known.id) is not None:
                 return Code.PEER_URL_EXIST
             return self.propose(request, ChangeType.UPDATE, known._replace(peer_urls=row.peer_urls))
-        return self.propose(
-            request, ChangeType.UPDATE,
-            known._replace(name=row.name, client_urls=row.client_urls, zmq_urls=row.zmq_urls,
-                           starts=later_start(row.starts, known.starts), format=row.format,
-                           version=row.version, backup=row.backup),
-        )
+        assert op == MemberOp.PUBLISH
+        published = known._replace(
+            name=row.name, client_urls=row.client_urls, zmq_urls=row.zmq_urls, format=row.format,
+            version=row.version, incarnation=later_start(row.incarnation, known.incarnation))
+        return self.propose(request, ChangeType.UPDATE, published)
 
     def try_finish(self, request: MemberRequest) -> Code | None:
         """Check and propose a newer format, if there is one. The result is as for `try_change`."""
@@ -422,6 +430,8 @@ class Membership:
         if verdict.format == self.table.format:
             request.reply(Code.OK, self.table_index)
             return Code.OK
+        # The format goes into a configuration change, so that no member can be added between the
+        # check and the entry. Each change names a member, which stays the same without a row.
         request.member = self.start.member
         return self.propose(request, ChangeType.UPDATE, None, format=verdict.format)
 
@@ -429,7 +439,8 @@ class Membership:
         """Check and propose the addition of a member. The result is as for `try_change`."""
         config, table = self.start.config, self.table
         auto_promote = not row.learner and config.auto_promote
-        code = self.may_add(not row.learner and not auto_promote, request.since)
+        starts_as_learner = row.learner or auto_promote
+        code = self.may_add(votes=not starts_as_learner, since=request.since)
         if code != Code.OK:
             return code
         if request.member in table.members or request.member in table.removed:
@@ -438,18 +449,19 @@ class Membership:
             return Code.PEER_URL_EXIST
         if len(table.members) >= MEMBERS_MAX:
             return Code.TOO_MANY_LEARNERS
+        # Learners that will be promoted, and those that stay learners, have separate limits.
         learners = [m for m in table.members.values() if m.learner and m.promote == auto_promote]
         limit = LEARNERS_JOINING_MAX if auto_promote else config.max_learners
-        if (row.learner or auto_promote) and len(learners) >= limit:
+        if starts_as_learner and len(learners) >= limit:
             return Code.TOO_MANY_LEARNERS
-        if self.members.net is None:
-            own = {m.id: m.peer_urls for m in table.members.values()}
+        if self.members.net is None:    # A single member opens its peer port only now.
+            urls = {m.id: m.peer_urls for m in table.members.values()}
             try:
-                self.members.set_members({**own, request.member: row.peer_urls})
+                self.members.set_members({**urls, request.member: row.peer_urls})
             except ConfigError as error:
                 log.error(f"no member can be added: {error}")
                 return Code.UNHEALTHY
-        kind = ChangeType.ADD_LEARNER if row.learner or auto_promote else ChangeType.ADD_VOTER
+        kind = ChangeType.ADD_LEARNER if starts_as_learner else ChangeType.ADD_VOTER
         return self.propose(request, kind, row._replace(id=request.member, promote=auto_promote))
 
     def may_add(self, votes: bool, since: float) -> Code | None:
@@ -462,7 +474,7 @@ class Membership:
         if len(voters) == 1 or not self.start.config.strict_reconfig_check:
             return Code.OK
         quorum = (len(voters) + 1) // 2 + 1
-        if votes and len([m for m in voters if m.name]) < quorum:
+        if votes and count_started(voters) < quorum:
             return Code.NOT_ENOUGH_STARTED
         return self.check_responding(voters, quorum, since)
 
@@ -472,7 +484,7 @@ class Membership:
             return Code.OK
         rest = [m for m in self.table.voters() if m is not member]
         quorum = len(rest) // 2 + 1
-        if len([m for m in rest if m.name]) < quorum:
+        if count_started(rest) < quorum:
             return Code.NOT_ENOUGH_STARTED
         return self.check_responding(rest, quorum, since) if self.active(member.id) else Code.OK
 
@@ -489,8 +501,7 @@ class Membership:
         return member == self.start.member or self.members.seen_within(member, self.timeout)
 
     def propose(
-        self, request: MemberRequest, kind: ChangeType, row: Member | None,
-        downgrade: str | None = None, format: int = 0,
+        self, request: MemberRequest, kind: ChangeType, row: Member | None, format: int = 0
     ) -> Code | None:
         """Propose one change. Return None if Raft can't accept it yet.
 
@@ -500,8 +511,7 @@ class Membership:
         node = self.node
         if not (format or self.table.format):
             format = min([versions.FORMAT, *self.starts.formats.values()])
-        context = encode_members([] if row is None else [row], format=format, downgrade=downgrade)
-        context += encode_author(request.author)
+        context = encode_members([row] if row else [], format=format, author=request.author)
         change = Change(kind, MemberID(request.member))
         try:
             apply_change(node.configuration, ConfigurationChange((change,)))
@@ -512,9 +522,9 @@ class Membership:
             index, request.term = node.propose_configuration(change, context)
         except LearnerNotReadyError:
             # Raft clears `recent_active` at every election timeout, so the refusal may be brief.
-            lag = node.log.last_index - node.progress[change.member].match
-            known = node.progress[change.member].match and lag <= node.config.learner_lag_max
-            return None if known and self.active(request.member) else Code.LEARNER_NOT_READY
+            matched = node.progress[change.member].match
+            caught_up = matched > 0 and node.log.last_index - matched <= node.config.learner_lag_max
+            return None if caught_up and self.active(request.member) else Code.LEARNER_NOT_READY
         except ProposalRefusedError as error:
             log.debug(f"a membership change has to wait: {error}")
             return None
@@ -534,30 +544,31 @@ class Membership:
         if self.leads() and node.progress and now >= self.promote_at:
             self.promote_at = now + PROMOTE_SECONDS
             self.promote_caught_up()
-        for number in [n for n, a in self.sent.items() if a.lost and now - a.lost > LATE_SECONDS]:
-            self.sent.pop(number).reply(Code.LEADER_CHANGED)
+        for token, request in list(self.forwarded.items()):
+            if request.leader_lost_at is not None and now - request.leader_lost_at > LATE_SECONDS:
+                del self.forwarded[token]
+                request.reply(Code.LEADER_CHANGED)
         self.publish(now)
         if self.requests:
             self.loop.turn_within(0)
 
     def promote_caught_up(self) -> None:
         """Request the automatic promotion of one learner that has caught up."""
-        node = self.node
+        if self.requests or self.in_log:
+            return
         for row in self.table.members.values():
-            progress = node.progress.get(MemberID(row.id))
-            if (
-                row.promote and row.learner and row.name and progress is not None
-                and self.active(row.id)
-                and progress.match + JOINING_LAG_MAX >= node.log.committed
-                and not self.requests and not self.in_log
-            ):
+            progress = self.node.progress.get(MemberID(row.id))
+            is_joining = row.learner and row.promote and row.name
+            if not is_joining or progress is None:
+                continue
+            if self.active(row.id) and progress.match + JOINING_LAG_MAX >= self.node.log.committed:
                 log.info("a learner has caught up and becomes a voter",
                          extra={"fields": {"member": f"{row.id:x}", "name": row.name}})
                 self.requests.append(MemberRequest(MemberOp.PROMOTE, row.id, self.loop.now))
                 return
 
     def publish(self, now: float) -> None:
-        """Publish this member's name, URLs, start count and version, if they have changed."""
+        """Publish this member's name, URLs, incarnation and version, if they have changed."""
         start = self.start
         row = self.table.members.get(start.member)
         if row is None or now < self.publish_at or self.table_index == self.checked_index:
@@ -566,7 +577,7 @@ class Membership:
         client_urls = tuple(sorted(config.advertise_client_urls))
         own = row._replace(
             name=config.name, client_urls=client_urls, zmq_urls=zmq_urls(start, row),
-            starts=row.starts if len(self.table.members) == 1 else start.incarnation,
+            incarnation=row.incarnation if len(self.table.members) == 1 else start.incarnation,
             format=versions.FORMAT, version=__version__,
         )
         if own == row:

@@ -42,10 +42,10 @@ class Cluster:
     def on_members(self, payload: bytes) -> None:
         """Handle a MEMBERS frame from consensus."""
         members = Members.decode(payload)
-        table, _, format, _, _ = decode_table(members.table)
-        self.format = format or FORMAT_FIRST
-        self.several = len(table) > 1
-        own = next((row for row in table if row.id == self.member), None)
+        table = decode_table(members.table)
+        self.format = table.format or FORMAT_FIRST
+        self.several = len(table.members) > 1
+        own = next((row for row in table.members if row.id == self.member), None)
         self.is_learner = own is not None and own.learner
         # Until the first entry is applied, the table reflects the flags and not who can vote.
         self.is_joining = not members.applied_index or own is None or (own.learner and own.promote)

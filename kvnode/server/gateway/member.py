@@ -104,6 +104,7 @@ class LocalMember:
         size = used = 0
         alarms: list[Alarm] = []
         stored, quarantine = b"", ""
+        downgrade, backup_ms = "", None
         if counters.get(QUARANTINE):
             alarms = [Alarm(self.member_id, ALARM_CORRUPT, False)]
             quarantine_file = read_quarantine(view.layout.state)
@@ -115,7 +116,9 @@ class LocalMember:
                 size = max(used, pages * view.store.base.page_bytes)    # `used` has the memtables
                 alarms = decode_alarms(txn.get(TREE_META, b"alarms"))
                 stored = txn.get(TREE_META, b"members") or b""
-        members = table.decode_table(stored)
+                downgrade = (txn.get(TREE_META, b"downgrade") or b"").decode()
+                if backup := txn.get(TREE_META, b"backup"):
+                    backup_ms = int.from_bytes(backup, "little")
         flagged = [one.member for one in alarms if one.kind == ALARM_CORRUPT and one.automatic]
         warnings = []
         if damage := counters.get(DAMAGE):
@@ -145,9 +148,9 @@ class LocalMember:
             quorum_full=bool(counters.get(QUORUM_SHORTAGE)),
             quarantine=quarantine,
             quarantined_peers=frozenset(flagged) - {self.member_id},
-            downgrade=members.downgrade or "",
-            backup=members.backup,
-            format=members.format or self.cluster.format,
+            downgrade=downgrade,
+            backup_ms=backup_ms,
+            format=table.decode_table(stored).format or self.cluster.format,
             silences=silences,
         )
 
@@ -202,9 +205,8 @@ class LocalMember:
             member = random_u64()
             row = row._replace(id=member)
         token = self.changes.add(done)
-        rows = table.encode_members([row]) if row is not None else b""
-        rows += table.encode_author(author)
-        if self.consensus.send(Frame.CHANGE_MEMBER, ChangeMember(token, op, member, rows).encode()):
+        request = ChangeMember.of(token, op, member, row, author)
+        if self.consensus.send(Frame.CHANGE_MEMBER, request.encode()):
             self.turns.loop.call_later(self.cluster.timeout, self._time_out, self.changes, token, 0)
         else:
             self.changes.finish(token, Code.UNAVAILABLE, 0)

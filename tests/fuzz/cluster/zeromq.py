@@ -135,7 +135,7 @@ def peer_payload(rng: Random, target: Target, kind: int) -> bytes:
             op = rng.choice(list(MemberOp))
             member = target.learner if op in (MemberOp.UPDATE, MemberOp.PUBLISH) else b
             urls = (rng.choice(PEER_URLS + MALFORMED_URLS),)
-            row = Member(member, rng.choice(TEXTS), urls, urls, True, urls, format=c, backup=d)
+            row = Member(member, rng.choice(TEXTS), urls, urls, True, urls, format=c)
             return frames.ChangeMember(a, op, member, encode_members([row])).encode()
         case PeerFrame.LEASE_REQUEST | PeerFrame.LEASE_RESPONSE:
             inner = rng.randint(frames.Frame.LEASES, frames.Frame.LEADER)

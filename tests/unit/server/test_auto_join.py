@@ -61,7 +61,7 @@ def found(folder: Path, number: int, *views: View, count: int = 3) -> Identity:
 
 
 def view_of(identity: Identity, starts: int = 0) -> View:
-    rows = [Member(*founder, starts=starts) for founder in identity.founders]
+    rows = [Member(*founder, incarnation=starts) for founder in identity.founders]
     return View(url(0), identity.cluster, MemberTable.of(rows), Route(url(0)))
 
 

@@ -19,7 +19,7 @@ from kvnode.raft.configuration import (
 from kvnode.raft.errors import ConfigurationRefusedError
 from kvnode.state.members import MemberTable
 
-A = Member(1, "a", ("http://a:1",), ("http://a:2",), zmq_urls=("tcp://a:3",), starts=4)
+A = Member(1, "a", ("http://a:1",), ("http://a:2",), zmq_urls=("tcp://a:3",), incarnation=4)
 B = Member(2, "b", ("http://b:1",))
 C = Member(3, "c", ("http://c:1",), learner=True, promote=True)
 FOUNDERS = Configuration((1, 2))
@@ -38,7 +38,7 @@ def test_each_change_updates_the_table() -> None:
     assert table.members[3] == C and [m.id for m in table.voters()] == [1, 2]
     table = table.apply(change((ChangeType.PROMOTE, 3)))
     assert table.members[3] == C._replace(learner=False, promote=False)
-    updated = A._replace(starts=5, peer_urls=("http://a:9",), learner=True)
+    updated = A._replace(incarnation=5, peer_urls=("http://a:9",), learner=True)
     table = table.apply(change((ChangeType.UPDATE, 1), rows=(updated,)))
     assert table.members[1] == updated._replace(learner=False)   # UPDATE keeps the role
     table = table.apply(change((ChangeType.REMOVE, 2)))
@@ -46,16 +46,6 @@ def test_each_change_updates_the_table() -> None:
     assert MemberTable.decode(table.encode()) == table
     assert table.holder_of(["http://c:1", "x"]) == table.members[3]
     assert table.holder_of(["http://c:1"], but=3) is None
-
-
-def test_last_backup_time_survives_removal_of_the_member_that_recorded_it() -> None:
-    table = MemberTable.of([A, B])
-    for taken in (70, 50):                                    # a clock may be set back
-        table = table.apply(change((ChangeType.UPDATE, 2), rows=(B._replace(backup=taken),)))
-        assert table == MemberTable.of([A, B])._replace(backup=taken)
-    table = table.apply(change((ChangeType.UPDATE, 1), rows=(A,)))
-    table = table.apply(change((ChangeType.REMOVE, 2)))
-    assert table.backup == 50 and MemberTable.decode(table.encode()) == table
 
 
 def test_only_a_change_that_names_a_format_raises_it() -> None:

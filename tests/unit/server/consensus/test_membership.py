@@ -35,7 +35,7 @@ def test_start_count_of_a_member_is_kept_until_it_is_removed() -> None:
     membership = Membership(start, Mock(), node, Mock(), [], links, starts, Mock(), Mock())
 
     def learn(*members: int) -> None:
-        rows = [Member(member, "", (), starts=member << 32) for member in members]
+        rows = [Member(member, "", (), incarnation=member << 32) for member in members]
         removed = frozenset(IDS) - {*members}
         table = MemberTable.of(rows)._replace(removed=removed)
         membership.on_table(Members(1, table.encode()).encode())
