@@ -67,14 +67,14 @@ class Backup:
     bytes: int
     """The uncompressed size of the snapshot."""
     version: str
-    """The version of the database format."""
+    """The version of etcd's database format that the snapshot has."""
     name: str = ""
     parts: tuple[str, ...] = ()
     number: int = 0
     """It is above that of every backup that was in the archive when this one began."""
     timeline: str = ""
     """The timeline whose change files continue this snapshot, if the archiver took it."""
-    users: int = 0
+    auth_epoch: int = 0
     """With `timeline`: a number that changes whenever the users or roles do."""
     time_ms: int = 0
     """With `timeline`: a time just after the download, by the clock that dates the changes."""
@@ -93,7 +93,7 @@ def _decode_manifest(name: str, data: bytes) -> Backup:
     require_format(name + _MANIFEST, row["format"], FORMAT)
     backup = Backup(**{**row, "parts": tuple(row["parts"])})
     numbers = (backup.taken, backup.revision, backup.compacted, backup.keys, backup.bytes,
-               backup.number, backup.users, backup.time_ms, backup.latest_ms)
+               backup.number, backup.auth_epoch, backup.time_ms, backup.latest_ms)
     if not (
         len(row) == len(fields(Backup))
         and backup.name == name

@@ -222,22 +222,22 @@ class Archiver:
 
     async def _maybe_take_snapshot(self, client: Client) -> None:
         status = await in_thread(client.auth_status)
-        users = status.auth_revision << 1 | status.enabled
-        if self._snapshot and self._is_due(users):
+        epoch = status.auth_revision << 1 | status.enabled
+        if self._snapshot and self._is_due(epoch):
             await self._find_snapshot()     # Another archiver may have taken it.
-        if self._is_due(users):
-            snapshot = await self._take_snapshot(client, self._timeline, users)
+        if self._is_due(epoch):
+            snapshot = await self._take_snapshot(client, self._timeline, epoch)
             self._snapshot, self._checked = snapshot, snapshot.revision
             self._log(f"backup {snapshot.name} is verified: revision {snapshot.revision}")
             with suppress(KvnodeError):
                 await in_thread(partial(job.report, client, snapshot))
 
-    def _is_due(self, users: int) -> bool:
-        if self._snapshot is None or self._snapshot.users != users:
+    def _is_due(self, epoch: int) -> bool:
+        if self._snapshot is None or self._snapshot.auth_epoch != epoch:
             return True
         return abs(self._stored.time_ms - self._snapshot.time_ms) >= self._every * 1000
 
-    async def _take_snapshot(self, client: Client, timeline: str, users: int) -> Backup:
+    async def _take_snapshot(self, client: Client, timeline: str, epoch: int) -> Backup:
         with job.scratch_for(self._archive) as file:
             snapshot = await in_thread(partial(job.download, client, file, count_keys=False))
             downloaded_at = time.monotonic()
@@ -249,7 +249,7 @@ class Archiver:
                     or snapshot.revision > probe.revision):
                 raise UnavailableError(f"timeline {timeline} has ended during its snapshot")
             clocks = await in_thread(partial(self._clocks, probe))
-            snapshot = replace(snapshot, timeline=timeline, users=users, time_ms=probe.time_ms,
+            snapshot = replace(snapshot, timeline=timeline, auth_epoch=epoch, time_ms=probe.time_ms,
                                latest_ms=max(clocks))
             return await in_thread(partial(self._archive.add, file, snapshot))
 
