@@ -8,14 +8,17 @@ import os
 import random
 from collections.abc import Callable
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 
 from kvnode.backup import archive as module
 from kvnode.backup.archive import ABANDONED_SECONDS, Archive, Backup
 from kvnode.backup.choosing import choose
+from kvnode.backup.job import report
 from kvnode.backup.storage import Folder
-from kvnode.base.errors import CallerError, CorruptionError
+from kvnode.base.codes import Code
+from kvnode.base.errors import CallerError, CorruptionError, RequestError
 
 SNAPSHOT = random.Random(7).randbytes(10_500)      # ten and a half parts
 PARTS = 11
@@ -182,3 +185,12 @@ def test_nothing_is_removed_through_a_link(tmp_path: Path) -> None:
     (folder / "dangling").symlink_to("nowhere")
     assert archive.keep(1, add(archive, taken=1)) == [old]
     assert len(list((tmp_path / "other").iterdir())) == PARTS
+
+
+def test_a_full_disk_in_the_cluster_does_not_fail_a_stored_backup() -> None:
+    def report_with(code: Code) -> None:
+        report(Mock(call=Mock(side_effect=RequestError(code))), Mock(taken=1))
+
+    report_with(Code.NO_SPACE)
+    with pytest.raises(RequestError):
+        report_with(Code.PERMISSION_DENIED)
