@@ -17,17 +17,19 @@ from collections.abc import Iterator
 from contextlib import closing
 from pathlib import Path
 from typing import Any
+from unittest.mock import Mock
 
 import pyrage
 from google.protobuf.message import Message
 from google.protobuf.message_factory import GetMessageClass
 
 import kvnode
+from kvnode._core.state.machine import Machine
 from kvnode.api.service import RPCS
 from kvnode.backup.archive import Archive
 from kvnode.backup.merging import merge, remove_merged
 from kvnode.backup.storage import Folder
-from kvnode.base.codes import Kind
+from kvnode.base.codes import Code, Kind
 from kvnode.base.protocol import BODIES, Body, Opcode
 from kvnode.cli.main import run
 from kvnode.net import native
@@ -35,7 +37,20 @@ from kvnode.proto import POOL
 from kvnode.storage.snapshot.file_format import FileName
 from kvnode.storage.snapshot.send import OutgoingFile, SnapshotCopy
 from kvnode.storage.store import open_for_write
-from tests.releases.stored import Step, node_on, numbers, play, replay
+from tests.ext.memory_store import MemStore
+from tests.releases.stored import (
+    PASSWORD,
+    PLAN_PREFIX,
+    Step,
+    checksum_of,
+    export,
+    node_on,
+    numbers,
+    play,
+    replay,
+)
+from tests.releases.written import RARE_KINDS, samples
+from tests.support import state_machine
 from tests.support.archives import ArchiverProcess, wait_archived
 from tests.support.binding import Binding
 from tests.support.copiers import copiers
@@ -48,7 +63,7 @@ LEASES = {"flushed": 100, "logged": 200}
 """Each round's lease. The round's name is also a user, a role, and the folder of its keys."""
 COMPACTIONS = {"flushed": 3, "logged": 5}
 ALL = {"key": b"\0", "range_end": b"\0"}
-PASSWORD = "secret"
+DOWNGRADE = "3.6"   # one below the version of the API
 
 
 # --- steps ----------------------------------------------------------------------------------------
@@ -124,6 +139,8 @@ def add_root(node: Node) -> None:
     with closing(Writer(node, "")) as anybody:
         for number in range(70):    # every 64th version of a key gets an entry in TREE_HIST
             anybody.do(Kind.PUT, key=b"anonymous", value=b"%d" % number)
+        anybody.do(Kind.PUBLISH, puts=[
+            {"key": f"{PLAN_PREFIX}{number}".encode(), "value": b"v"} for number in range(10)])
         anybody.do(Kind.USER_ADD, name="root", password=PASSWORD)
         anybody.do(Kind.USER_GRANT_ROLE, user="root", role="root")
         anybody.do(Kind.AUTH_ENABLE)
@@ -140,11 +157,24 @@ def administer(node: Node, round: str) -> None:
         root.do(Kind.USER_CHANGE_PASSWORD, name=round, password=PASSWORD)
         root.do(Kind.USER_GRANT_ROLE, user=round, role=round)
         root.do(Kind.USER_ADD, name="deleted", options={"no_password": True})
+        root.do(Kind.ROLE_ADD, name="deleted")
+        root.do(Kind.ROLE_GRANT_PERMISSION, name="deleted", perm={"key": b"a"})
+        root.do(Kind.ROLE_REVOKE_PERMISSION, role="deleted", key=b"a")
+        root.do(Kind.USER_GRANT_ROLE, user="deleted", role="deleted")
+        root.do(Kind.USER_REVOKE_ROLE, name="deleted", role="deleted")
+        root.do(Kind.ROLE_DELETE, role="deleted")
+        root.do(Kind.END_SESSIONS, user="deleted")
         root.do(Kind.USER_DELETE, name="deleted")
+        root.do(Kind.RECORD_BACKUP, age_seconds=60)
+        root.do(Kind.DOWNGRADE, action="CANCEL")
+        root.do(Kind.DOWNGRADE, action="ENABLE", version=DOWNGRADE)
         for action in "ACTIVATE", "DEACTIVATE":
             root.do(Kind.ALARM, action=action, memberID=1, alarm="NOSPACE")
         added = root.do(Kind.MEMBER_ADD, peerURLs=["http://127.0.0.1:1"], isLearner=True)
+        root.do(Kind.MEMBER_UPDATE, ID=added.member.ID, peerURLs=["http://127.0.0.1:2"])
         root.do(Kind.MEMBER_REMOVE, ID=added.member.ID)
+        close = message_of(Kind.SESSION_CLOSE, "request")(session=root.session)
+        assert root.ask(Kind.SESSION_CLOSE, close.SerializeToString())[0] == 0
 
 
 def write_keys(node: Node, round: str) -> tuple[int, int]:
@@ -248,7 +278,7 @@ def protocol(session: int) -> Iterator[Step]:
     yield ask(Kind.DEFRAG)
     yield ask(Kind.RANGE, **ALL)
     yield from (any_body(ask(kind)) for kind in (Kind.STATUS, Kind.HASH, Kind.RECORD_BACKUP))
-    yield any_body(ask(Kind.DOWNGRADE, action="VALIDATE", version="3.6"))
+    yield ask(Kind.DOWNGRADE, action="CANCEL")      # it responds with the stored version
     yield ask(Kind.MEMBER_ADD, peerURLs=["no URL"])
     yield ask(Kind.MEMBER_UPDATE, ID=404, peerURLs=["http://127.0.0.1:1"])
     yield from (ask(kind, ID=404) for kind in (Kind.MEMBER_PROMOTE, Kind.MEMBER_REMOVE))
@@ -305,6 +335,7 @@ def fill(files: Path, lines: list[str]) -> tuple[dict[str, Any], int]:
         merge(archive.storage, timeline, 0, print)
         remove_merged(archive.storage, timeline)
         assert run(["backup", f"--endpoints={url}", login, f"--archive={files / 'backup'}"]) == 0
+        save_plan(files, f"--endpoints={url}", login)
         time_ms = client.get("flushed/once", stamps=True).stamp.time_ms
         expected = {"resent": list(play(node, resent, lines)),
                     "contents": list(play(node, contents(expiries, time_ms), lines))}
@@ -314,6 +345,14 @@ def fill(files: Path, lines: list[str]) -> tuple[dict[str, Any], int]:
     return expected, session
 
 
+def save_plan(files: Path, *flags: str) -> None:
+    """Saves a plan that adds, changes, keeps, prunes and excludes keys: see stored.AFTER_PLAN."""
+    source = files.parent / "source.json"
+    source.write_text(json.dumps({"new": "added", "0": "changed", **dict.fromkeys("1234567", "v")}))
+    assert run(["diff", str(source), *flags, f"--prefix={PLAN_PREFIX}", "--prune", "--exclude=8",
+                f"--save={files / 'saved.plan'}"]) == 1
+
+
 def member_snapshot(state: Path) -> bytes:
     with closing(open_for_write(state)) as opened:
         with closing(SnapshotCopy(copiers(), 1, 0, opened, 1)) as copy:
@@ -321,6 +360,13 @@ def member_snapshot(state: Path) -> bytes:
             name = copy.collect()
         assert isinstance(name, FileName), name
         return OutgoingFile(state, name).read(0, name.size)
+
+
+def kinds_for_the_log() -> set[Kind]:
+    """Returns the kinds of writes that the state machine knows."""
+    machine = Machine(MemStore(), 1, 1)
+    codes = {kind: state_machine.run(machine, Mock(kind=kind, encode=bytes))[0] for kind in Kind}
+    return {kind for kind, code in codes.items() if code != Code.UNKNOWN_KIND} - {Kind.RANGE}
 
 
 def without_owner(item: tarfile.TarInfo) -> tarfile.TarInfo:
@@ -333,7 +379,9 @@ def record(scratch: Path, folder: Path) -> None:
     files.mkdir()
     expected, session = fill(files, lines)
     shutil.copytree(files / "data", scratch / "data")
-    replayed = replay(scratch / "data")
+    stored = {"replay": replay(scratch / "data"), "export": export(scratch / "data")}
+    unlogged = kinds_for_the_log() - set(map(Kind, stored["replay"]["kinds"])) - RARE_KINDS
+    assert not unlogged, f"add these kinds to `administer` or `write_keys`: {unlogged}"
     (files / "member-snapshot").write_bytes(member_snapshot(scratch / "data/member/state"))
     with node_on(scratch / "data") as node:
         for name, steps in (("upgrade", upgrade()), ("protocol", protocol(session)),
@@ -342,10 +390,11 @@ def record(scratch: Path, folder: Path) -> None:
     sent = {one["what"].split()[0] for steps in expected.values() for one in steps}
     missing = {kind.name for kind in Kind if kind.request.rpc} - sent
     assert not missing, f"add these kinds to `protocol`: {missing}"
+    written = samples(scratch / "written", files / "saved.plan")
     folder.mkdir()
+    (folder / "written.json").write_text(json.dumps(written, indent=1) + "\n")
     (folder / "numbers.txt").write_text("".join(f"{line}\n" for line in lines))
-    (folder / "expected.json").write_text(
-        json.dumps({"replay": replayed} | expected, indent=1) + "\n")
+    (folder / "expected.json").write_text(json.dumps(stored | expected, indent=1) + "\n")
     with tarfile.open(folder / "files.tar.xz", "w:xz") as packed:
         for path in sorted(files.iterdir()):
             packed.add(path, path.name, filter=without_owner)
@@ -357,7 +406,8 @@ def main() -> None:
         raise SystemExit(f"{folder} exists, and a release's data never changes: raise the version")
     with tempfile.TemporaryDirectory() as scratch:
         record(Path(scratch), folder)
-    print(f"Created {folder}: review expected.json, and commit the folder")
+    print(f"Created {folder}: review it, and add this line to FROZEN in test_releases.py:\n"
+          f'    "{folder.name}": "{checksum_of(folder)}",')
 
 
 if __name__ == "__main__":

@@ -6,8 +6,10 @@ Callers: record.py writes these files once, and test_releases.py checks them fro
                    member-snapshot  its database, as it would be sent to another member
                    backup/          from `kvnode backup`
                    archive/         from `kvnode backup --follow`, encrypted to archive.key
+                   saved.plan       from `kvnode diff --save`
+    written.json   a sample of each format: see written.py
     numbers.txt    the numbers of the protocols: see `numbers`
-    expected.json  "replay": see `replay`. The other items are conversations: see `play`.
+    expected.json  the results of `replay` and `export`, and conversations: see `play`
 """
 
 from __future__ import annotations
@@ -22,8 +24,10 @@ from google.protobuf.descriptor import Descriptor
 from google.protobuf.message import Message
 from google.protobuf.message_factory import GetMessageClass
 
+from kvnode._core.etcd_files.bolt_reader import BoltReader
 from kvnode._core.state.machine import Machine
 from kvnode._core.storage.layered_store import LayeredStore
+from kvnode._core.storage.lmdb_store import TREE_NAMES
 from kvnode.base.codes import Code, Kind
 from kvnode.base.protocol import Opcode, State
 from kvnode.net import frames, peer_frames
@@ -31,11 +35,13 @@ from kvnode.net.members import MemberOp
 from kvnode.net.payload import Payload
 from kvnode.proto import POOL, auth_pb2, kv_pb2, kvnodepb_pb2, rpc_pb2
 from kvnode.raft import types as raft
+from kvnode.raft.configuration import ChangeType
 from kvnode.server.consensus.lease_routing import ANSWER_FRAMES
-from kvnode.server.offline_snapshot import apply_log
+from kvnode.server.offline_snapshot import apply_log, save_stopped
 from kvnode.server.quorum_recovery import entries_after, stopped_log
 from kvnode.storage.store import open_database
 from kvnode.storage.table_registry import TableRegistry
+from tests.oracle.envelope import parse_batch
 from tests.support.binding import Binding
 from tests.support.node import Node
 from tests.support.process import free_ports
@@ -51,6 +57,10 @@ VOLATILE = frozenset({
     "kvnodepb.MemberVersion.version", "kvnodepb.MemberVersion.newest_format",
 })
 """These fields depend on the version, the machine, the moment, or a restore."""
+PASSWORD = "secret"
+PLAN_PREFIX = "planned/"
+AFTER_PLAN = {"new": b"added", "0": b"changed", **dict.fromkeys("12345678", b"v")}
+"""The keys below PLAN_PREFIX once saved.plan is published."""
 SHOWN_BYTES_MAX = 60
 SHOWN_ITEMS_MAX = 30
 
@@ -62,20 +72,31 @@ def node_on(data_dir: Path, *flags: str, **env: str) -> Node:
                 *flags, env=env)
 
 
+def checksum_of(folder: Path) -> str:
+    """Returns the SHA-256 of the names and the contents of a release's files."""
+    lines = [f"{hashlib.sha256(path.read_bytes()).hexdigest()}  {path.name}\n"
+             for path in sorted(folder.glob("[!.]*"))]
+    return hashlib.sha256("".join(lines).encode()).hexdigest()
+
+
+def peer_payloads() -> list[type[Payload]]:
+    """Returns the payloads that travel between members."""
+    own = [one for one in Payload.__subclasses__() if one.__module__ == peer_frames.__name__]
+    return [*own, frames.ChangeMember, frames.MemberChanged, frames.LeaseQuery, frames.LeaseAnswer]
+
+
 def numbers() -> Iterator[str]:
     """Yields a line for each number that clients or other members rely on."""
-    for enum in Opcode, State, Kind, peer_frames.PeerFrame, peer_frames.ChunkState, MemberOp:
+    for enum in (Opcode, State, Kind, peer_frames.PeerFrame, peer_frames.ChunkState, MemberOp,
+                 ChangeType):
         yield from (f"{enum.__name__}.{name} = {one:d}" for name, one in enum.__members__.items())
     yield from (f"Code.{code.name} = {code:d}, gRPC status {code.status[0]:d}" for code in Code)
     for pair in ANSWER_FRAMES.items():      # followers forward these to the leader
         yield ", ".join(f"Frame.{one.name} = {one:d}" for one in map(frames.Frame, pair))
     yield from (f"raft.{name} = {value}" for name, value in vars(raft).items()
                 if name.isupper() and type(value) is int)
-    for payload in Payload.__subclasses__():
-        if payload.__module__ == peer_frames.__name__ or payload in (
-                frames.ChangeMember, frames.MemberChanged, frames.LeaseQuery, frames.LeaseAnswer):
-            fields = " ".join(payload.__annotations__)
-            yield f"{payload.__name__} = {payload.numbers.format} {fields}"
+    for payload in peer_payloads():
+        yield f"{payload.__name__} = {payload.numbers.format} {' '.join(payload.__annotations__)}"
     for module in auth_pb2, kv_pb2, rpc_pb2, kvnodepb_pb2:
         for message in module.DESCRIPTOR.message_types_by_name.values():
             yield from _fields(message)
@@ -93,17 +114,49 @@ def _fields(message: Descriptor) -> Iterator[str]:
 def replay(data_dir: Path) -> dict[str, Any]:
     """Applies a stopped node's log to its database, in memory. Returns what that has changed.
 
-    The members of a mixed cluster must reach the same state hash, or they count as corrupt.
+    The members of a mixed cluster must reach the same state hash, or they count as corrupt. They
+    must write the same bytes into the trees too, because each may go back to the old version.
     """
     with stopped_log(str(data_dir)) as wal, closing(TableRegistry()) as registry:
         database, generation = open_database(data_dir / "member" / "state")
         with closing(LayeredStore(database, registry, generation, 1 << 28, 1)) as store:
-            flushed = Machine(store, wal.state.member_id, wal.state.cluster_id).revision
+            flushed = Machine(store, wal.state.member_id, wal.state.cluster_id)
             machine = apply_log(store, wal)
-            formats = {data[0] for _, _, kind, data in entries_after(wal, wal.first_index - 1)
-                       if kind == raft.ENTRY_NORMAL and data}
-            return {"flushed_revision": flushed, "revision": machine.revision,
-                    "state_hash": machine.state_hash, "entry_formats": sorted(formats)}
+            batches = [data for _, _, kind, data in entries_after(wal, flushed.applied_index)
+                       if kind == raft.ENTRY_NORMAL and data]
+            groups = [group for batch in batches for group in parse_batch(batch)]
+            return {
+                "flushed_revision": flushed.revision,
+                "revision": machine.revision,
+                "state_hash": machine.state_hash,
+                "entry_formats": sorted({batch[0] for batch in batches}),
+                "kinds": sorted({kind for group in groups for kind, _ in group["requests"]}),
+                "trees": _trees(store),
+            }
+
+
+def _trees(store: LayeredStore) -> dict[str, str]:
+    """Returns the length and the hash of each tree that is not empty."""
+    with store.begin_read() as txn:
+        trees = {name.decode(): list(txn.items(tree)) for tree, name in enumerate(TREE_NAMES)}
+    return {name: _digest_of_rows(rows) for name, rows in trees.items() if rows}
+
+
+def export(data_dir: Path) -> dict[str, str]:
+    """Saves a stopped node's snapshot beside its directory. Returns the hash of each bucket.
+
+    It leaves out the two buckets that name etcd's version, which rises with that of the API.
+    """
+    path = data_dir.with_name("exported.db")
+    save_stopped(str(data_dir), path)
+    with path.open("rb") as file:
+        reader = BoltReader(file.fileno(), path.stat().st_size - hashlib.sha256().digest_size)
+        return {name.decode(): _digest_of_rows(reader.entries(name).items())
+                for name in reader.buckets if name not in (b"meta", b"cluster")}
+
+
+def _digest_of_rows(rows: Collection[tuple[bytes, bytes]]) -> str:
+    return _digest(len(rows), " ".join(f"{key.hex()}={data.hex()}" for key, data in rows).encode())
 
 
 def play(node: Node, steps: Iterable[Step], lines: Collection[str]) -> Iterator[Step]:

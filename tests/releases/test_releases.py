@@ -1,4 +1,4 @@
-"""Today's code must open the data of every release, and answer its clients.
+"""Today's code must open the data of every release, answer its clients, and write its formats.
 
 If one of these tests fails, repair the code. The files in tests/data/VERSION never change.
 """
@@ -14,13 +14,30 @@ from pathlib import Path
 import pytest
 import yaml
 
-from kvnode import __version__
+from kvnode import __version__, connect
 from kvnode.cli.main import run
 from kvnode.storage import layout, quarantine
 from kvnode.storage.snapshot.file_format import TAIL_BYTES, FileName, decode_tail
 from kvnode.storage.snapshot.receive import IncomingFolder
-from tests.releases.stored import node_on, numbers, play, replay
+from tests.releases.stored import (
+    AFTER_PLAN,
+    PASSWORD,
+    PLAN_PREFIX,
+    checksum_of,
+    export,
+    node_on,
+    numbers,
+    play,
+    replay,
+)
+from tests.releases.written import samples
 from tests.support.paths import DATA, ROOT
+
+FROZEN = {
+    "0.1": "28ce23940ff44ee951a9d08c34f1fb459dbed5e2f9524c7a20cb5200b9906a6c",
+}
+"""The checksum of each release's folder. A line is added at the release, and never changes."""
+RECIPE = 'Released formats are frozen: follow "Changing a format" in CONTRIBUTING.md.'
 
 
 class Release:
@@ -30,6 +47,7 @@ class Release:
         self.files = files
         self.lines = (folder / "numbers.txt").read_text().splitlines()
         self.expected = json.loads((folder / "expected.json").read_text())
+        self.written = json.loads((folder / "written.json").read_text())
         with tarfile.open(folder / "files.tar.xz") as packed:
             packed.extraction_filter = getattr(tarfile, "data_filter", None)    # since 3.11.4
             packed.extractall(files)
@@ -40,11 +58,11 @@ class Release:
             for name in conversations:
                 steps = self.expected[name]
                 for now, then in zip(play(node, steps, self.lines), steps, strict=True):
-                    assert now["replies"] == then["replies"], f"{name}: {then['what']}"
+                    assert now["replies"] == then["replies"], f"{name}: {then['what']}. {RECIPE}"
         node.fsck()
 
 
-@pytest.fixture(params=sorted(path.name for path in DATA.glob("[0-9]*")))
+@pytest.fixture(params=FROZEN)
 def release(request: pytest.FixtureRequest, tmp_path: Path) -> Release:
     return Release(DATA / request.param, tmp_path)
 
@@ -59,20 +77,47 @@ def test_this_version_has_its_data_and_is_the_same_everywhere() -> None:
     } == {__version__}
 
 
+def test_no_released_folder_has_changed() -> None:
+    found = {folder.name: checksum_of(folder) for folder in DATA.glob("[0-9]*")}
+    assert found == FROZEN, f"Restore the folder from Git, and don't record it again. {RECIPE}"
+
+
+def test_the_same_format_number_means_the_same_bytes(release: Release) -> None:
+    today = samples(release.files / "written", release.files / "saved.plan")
+    for name, then in release.written.items():
+        assert name in today, f"{name} is no longer written. {RECIPE}"
+        if today[name]["format"] <= then["format"]:
+            assert today[name] == then, f"{name} has changed. {RECIPE}"
+
+
 def test_no_number_has_changed(release: Release) -> None:
-    assert set(release.lines) - set(numbers()) == set()
+    assert set(release.lines) - set(numbers()) == set(), RECIPE
 
 
-def test_the_log_leads_to_the_same_state_hash(release: Release) -> None:
+def test_the_log_leads_to_the_same_state_hash_and_trees(release: Release) -> None:
     found = replay(release.files / "data")
-    assert found == release.expected["replay"]
+    assert found == release.expected["replay"], RECIPE
     assert 1 < found["flushed_revision"] < found["revision"], "both must hold a part of the data"
+
+
+def test_a_snapshot_is_exported_with_the_same_contents(release: Release) -> None:
+    assert export(release.files / "data") == release.expected["export"], RECIPE
 
 
 def test_the_data_directory_is_served(release: Release) -> None:
     """The contents would show it if a resent write were executed again."""
     release.check(release.files / "data",
                   "resent", "contents", "upgrade", "contents", "protocol", "version")
+
+
+def test_the_saved_plan_is_published(release: Release) -> None:
+    with node_on(release.files / "data") as node:
+        url = f"http://{node.address}"
+        assert run(["import", f"--plan={release.files / 'saved.plan'}", f"--endpoints={url}",
+                    f"--user=root:{PASSWORD}"]) == 0, RECIPE
+        with connect(url, user="root", password=PASSWORD) as client:
+            found = client.range(PLAN_PREFIX, prefix=True).kvs
+    assert {kv.key.decode().removeprefix(PLAN_PREFIX): kv.value for kv in found} == AFTER_PLAN
 
 
 def test_the_member_snapshot_is_installed(release: Release) -> None:
