@@ -128,6 +128,16 @@ def test_a_new_tree_is_absent_until_a_write_commits(tmp_path: Path, new: Build) 
                    env=os.environ | new)
 
 
+@pytest.mark.slow(seconds=30)
+def test_the_recipe_keeps_the_released_formats(tmp_path: Path, new: Build) -> None:
+    # The second build is imported first, because pytest puts this tree at the front of the path.
+    program = ("import kvnode, pytest; assert kvnode.__version__.endswith('+next'); "
+               "raise SystemExit(pytest.main())")
+    subprocess.run([sys.executable, "-c", program, "--noconftest", f"--basetemp={tmp_path}",
+                    ROOT / "tests/releases/test_releases.py", "-k", "the_same and not everywhere"],
+                   check=True, env=os.environ | new)
+
+
 @pytest.mark.slow(seconds=50)
 def test_one_member(tmp_path: Path, new: Build) -> None:
     with trial("one", lambda: Cluster(tmp_path, 1, "--flush-interval=1h"), timeout=60) as made:
