@@ -240,7 +240,7 @@ class Checks:
             known = self.entries[entry.index] = entry
             if entry.type == ENTRY_CONFIGURATION:
                 for row in decode_members(decode_change(entry.data).context):
-                    self.published[row.id].append((entry.index, row.starts))
+                    self.published[row.id].append((entry.index, row.incarnation))
         if known != entry:
             self.fail(f"{member.id} applies a different entry {entry.index} than other members")
         self.last_applied = max(self.last_applied, entry.index)
@@ -391,9 +391,9 @@ class Checks:
 
     def request_of(self, kind: int, body: bytes) -> Request:
         """Returns the model's form of a request that a client or a member proposed."""
-        if kind == Kind.QUARANTINE:
+        if kind == Kind.AUTOMATIC_ALARM:
             asked = pb.AlarmRequest.FromString(body)
-            return Alarm(asked.action, asked.memberID, asked.alarm, Kind.QUARANTINE)
+            return Alarm(asked.action, asked.memberID, asked.alarm, Kind.AUTOMATIC_ALARM)
         if kind == Kind.SESSION_OPEN:
             opening = kvnodepb.SessionOpen.FromString(body)
             return SessionOpen(opening.session, opening.gateway)
