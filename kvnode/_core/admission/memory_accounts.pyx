@@ -36,7 +36,8 @@ from kvnode.base.sources import address_of
 
 cdef enum:
     SHARED_PART = 8              # shared bytes exist only once, so they count at an eighth
-    ESTIMATE_FIRST = 16777216
+    ESTIMATE_FIRST = 16 << 20    # of a transaction's response, in bytes
+    ESTIMATE_MAX = 1 << 30
     ESTIMATE_MIN = 256
     LONGS_MAX = 100              # long reads per client; a turn reads only two slices
     LONG_BYTES = 16384           # the cost of a long read besides its response
@@ -50,7 +51,9 @@ cdef Waiting EMPTY
 
 
 cdef tuple client_of(Account *a, uint32_t user):
-    return user, a.author.data()[:a.author.size()], a.address.data()[:a.address.size()]
+    author = a.author.data()[:a.author.size()]
+    address = a.address.data()[:a.address.size()]
+    return user, author, address
 
 
 cdef class MemoryAccounts:
@@ -81,7 +84,7 @@ cdef class MemoryAccounts:
         a.number = self.free_numbers.back()
         self.free_numbers.pop_back()
         a.refs = 1
-        a.served_turn = self.turn    # new clients must not keep those that wait from their turn
+        a.served_turn = self.turn    # so that it does not overtake the clients that wait
         a.estimate = ESTIMATE_FIRST
         self.clients += 1
         return a
@@ -121,17 +124,24 @@ cdef class MemoryAccounts:
 
     cdef bint over_limit(self, const Account *a) noexcept nogil:
         cdef int64_t held = a.in_bytes + a.out_bytes
+        if a.number == 0:
+            return False
+        if held > self.one_max or (self.exhausted and held > MODEST_BYTES):
+            return True
         # A share can be smaller than one request, which waits for memory and is not refused.
-        return a.number != 0 and (held > self.one_max or self.exhausted and held > MODEST_BYTES
-                                  or held > self.one_max // 4 and self.above_share(held))
+        return held > self.one_max // 4 and self.above_share(held)
 
     cdef bint full(self, const Account *a) noexcept nogil:
-        return a.number != 0 and (a.out_bytes > self.responses_max or a.longs >= LONGS_MAX
-                                  or self.above_share(a.out_bytes))
+        if a.number == 0:
+            return False
+        return a.out_bytes > self.responses_max or a.longs >= LONGS_MAX or self.above_share(a.out_bytes)
 
     cdef bint used_allowance(self, const Account *a) noexcept nogil:
-        return a.number != 0 and (a.turn == self.turn and a.turn_bytes > ALLOWANCE_BYTES
-                                  or a.served_turn == self.turn and a.work > CLIENT_WORK)
+        if a.number == 0:
+            return False
+        if a.turn == self.turn and a.turn_bytes > ALLOWANCE_BYTES:
+            return True
+        return a.served_turn == self.turn and a.work > CLIENT_WORK
 
     # --- connections that wait ------------------------------------------------------------------
 
@@ -154,7 +164,10 @@ cdef class MemoryAccounts:
 
         Returns whether some are still paused. While they are, call it every 10 ms.
         """
-        for _ in range(not self.progressed if self.congested() else ADMIT_MAX):
+        if not self.congested():
+            for _ in range(ADMIT_MAX):
+                self.admit_next()
+        elif not self.progressed:    # no admitted connection has finished its message
             self.admit_next()
         self.progressed = False
         return bool(self.paused)
@@ -199,7 +212,7 @@ cdef class MemoryAccounts:
 
     cdef void end_write(self, const RequestHandle *ref, size_t response) noexcept nogil:
         cdef Account *a = self.of(ref)
-        cdef int64_t size = min(max(<int64_t> response, ESTIMATE_MIN), <int64_t> 0x40000000)
+        cdef int64_t size = min(max(<int64_t> response, ESTIMATE_MIN), <int64_t> ESTIMATE_MAX)
         if ref.expected:
             a.expected -= ref.expected
             # The estimate rises at once and falls slowly.
@@ -274,8 +287,9 @@ cdef class Holder:
     cpdef bint must_wait(self, resume) except -1:
         """Returns whether the rest of a large message must wait. If so, `resume()` follows."""
         cdef MemoryAccounts accounts = self.accounts
-        if self.account == NULL or not (accounts.overloaded if self.admitted
-                                        else accounts.congested()):
+        # A connection that has its turn goes on during congestion, and stops only for an overload.
+        cdef bint blocked = accounts.overloaded if self.admitted else accounts.congested()
+        if self.account == NULL or not blocked:
             accounts.paused.pop(self, None)
             return False
         accounts.paused[self] = resume

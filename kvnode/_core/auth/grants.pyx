@@ -144,7 +144,8 @@ cdef list merged_spans(list permissions, int access):
 
 cdef Rights *new_rights(bint root, list permissions) except NULL:
     """Allocates one block that holds a Rights, then its spans, then their keys."""
-    reads, writes = merged_spans(permissions, READ), merged_spans(permissions, WRITE)
+    reads = merged_spans(permissions, READ)
+    writes = merged_spans(permissions, WRITE)
     cdef bytes keys = b"".join([begin + end for begin, end in reads + writes])
     cdef size_t i, keys_at = sizeof(Rights) + (len(reads) + len(writes)) * sizeof(Span)
     cdef Rights *r = <Rights *> malloc(keys_at + len(keys))
@@ -167,7 +168,10 @@ cdef Rights *read_rights(AuthTree tree, bytes name) except NULL:
         for field, permission in decode_fields(tree.get(ROLE + role) or b"", CorruptionError):
             if field == 2:
                 parts = dict(decode_fields(permission, CorruptionError))
-                permissions.append((parts.get(1, READ), parts.get(2, b""), parts.get(3, b"")))
+                access = parts.get(1, READ)
+                key = parts.get(2, b"")
+                range_end = parts.get(3, b"")
+                permissions.append((access, key, range_end))
     return new_rights(b"root" in roles, permissions)
 
 
@@ -332,7 +336,7 @@ cdef int check_txn(Check *c, const TxnReq *q) noexcept nogil:
 cdef int check_batch(Check *c, int item_kind, kv_slice body) noexcept nogil:
     cdef Fields f = fields_of(body.p, body.n)
     cdef int code = CODE_OK
-    while code == CODE_OK and next_repeated(&f, 1):
+    while code == CODE_OK and next_repeated(&f, 1):    # or PutBatch.puts
         code = check_body(c, item_kind, f.data)
     return code or decode_status(&f)
 

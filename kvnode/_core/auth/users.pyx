@@ -10,7 +10,9 @@ Invariants:
 2. Each change increments the auth revision, except enabling authentication and token changes.
 3. The outcome depends only on the log.
 
-This is plain Python, because the requests are rare and many already cost a bcrypt hash.
+This module is compiled so that the state machine can call it with its C transaction. Unlike the
+rest of the state machine, it takes the GIL and uses Python objects. That is fast enough, because
+the requests are rare and many already cost a bcrypt hash.
 """
 
 import base64
@@ -91,7 +93,8 @@ class Change:
 
     def __init__(self, tree: AuthTree, epoch: int, index: int) -> None:
         self.tree = tree
-        self.revision, self.enabled = epoch >> 1, bool(epoch & 1)
+        self.revision = epoch >> 1
+        self.enabled = bool(epoch & 1)
         self.index = index
 
     # --- records
@@ -195,7 +198,8 @@ class Change:
         self.bump_revision()
 
     def user_grant_role(self, message: list) -> None:
-        account, role = self.user(value_of(message, 1)), value_of(message, 2)
+        account = self.user(value_of(message, 1))
+        role = value_of(message, 2)
         if role != ROOT:
             self.role(role)
         if role in account.roles:
@@ -205,7 +209,8 @@ class Change:
         self.bump_revision()
 
     def user_revoke_role(self, message: list) -> None:
-        name, role = value_of(message, 1), value_of(message, 2)
+        name = value_of(message, 1)
+        role = value_of(message, 2)
         if self.enabled and name == role == ROOT:
             raise AuthRefusal(CODE_INVALID_AUTH_MGMT)
         account = self.user(name)
@@ -245,13 +250,14 @@ class Change:
         if not given:
             raise AuthRefusal(CODE_PERMISSION_NOT_GIVEN)
         parts = parse(given[-1])
-        key, end = value_of(parts, 2), value_of(parts, 3)
+        key = value_of(parts, 2)
+        end = value_of(parts, 3)
         if not key or (end and end != b"\0" and key >= end):
             raise AuthRefusal(CODE_INVALID_AUTH_MGMT)
         name = value_of(message, 1)
         permissions = self.role(name)
-        new = [(field, value) for field, value in ((1, value_of(parts, 1, 0)), (2, key), (3, end))
-               if value]
+        fields = ((1, value_of(parts, 1, 0)), (2, key), (3, end))
+        new = [(field, value) for field, value in fields if value]
         ranges = [key_range(permission) for permission in permissions]
         at = next((at for at, (start, _) in enumerate(ranges) if start >= key), None)
         if at is not None and ranges[at] == (key, end):
@@ -263,7 +269,8 @@ class Change:
         self.bump_revision()
 
     def role_revoke_permission(self, message: list) -> None:
-        name, wanted = value_of(message, 1), (value_of(message, 2), value_of(message, 3))
+        name = value_of(message, 1)
+        wanted = (value_of(message, 2), value_of(message, 3))
         permissions = self.role(name)
         left = [permission for permission in permissions if key_range(permission) != wanted]
         if len(left) == len(permissions):
@@ -277,8 +284,10 @@ class Change:
         """Applies kvnodepb.TokenChanges, which lists issued, used and expired tokens."""
         for field, change in message:
             parts = parse(change) if isinstance(change, bytes) else []
-            token, number = value_of(parts, 1), value_of(parts, 2, 0)
-            stamp, idle = value_of(parts, 3, 0), value_of(parts, 4, 0)
+            token = value_of(parts, 1)
+            number = value_of(parts, 2, 0)
+            stamp = value_of(parts, 3, 0)
+            idle = value_of(parts, 4, 0)
             if len(token) != TOKEN_BYTES or number >> 32 or idle >> 32:
                 raise AuthRefusal(CODE_MALFORMED)
             record = self.tree.get(TOKEN + token)

@@ -1,5 +1,8 @@
 /* Bounded readers and growable writers over bytes; every read checks its bound first.
  *
+ * Throughout the core, `p` points to bytes and `n` is their number.
+ *
+ * kv_slice a view of bytes that something else owns.
  * kv_buf   growable output buffer. A failed allocation sets `err`, which stays set, so the owner
  *          only needs to check it once at the end.
  * kv_rd    reader. A read past the end returns zero and sets `bad`, which stays set.

@@ -2,15 +2,15 @@
 
 A decoder lists the fields that it knows by number. All other fields are skipped:
 
-    cdef Fields f = fields_of(p, n)
-    while next_field(&f):
-        read_bytes(&f, 1, &out.key)
-        read_int(&f, 3, &out.lease)
-    return decode_status(&f)
+    cdef Fields fields = fields_of(p, n)
+    while next_field(&fields):
+        read_bytes(&fields, 1, &out.key)
+        read_int(&fields, 3, &out.lease)
+    return decode_status(&fields)
 
 Rule 4 in kv_messages.pyx defines malformed input. The `write_*` functions fill reserved memory and
 return the end, and the `put_*` functions append to a kv_buf. Both write one-byte tags, so they
-only support field numbers up to 15.
+only support field numbers up to 15. codec/field_numbers.pxd names the tags.
 """
 
 from libc.stdint cimport int32_t, int64_t, uint8_t, uint32_t, uint64_t
@@ -24,6 +24,14 @@ from kvnode._core.shared.codes cimport CODE_MALFORMED, CODE_OK
 
 cdef enum:
     PB_GROUP_DEPTH_MAX = 100
+
+    # A tag is a field's number << 3 | its wire type.
+    WIRE_VARINT = 0
+    WIRE_FIXED64 = 1
+    WIRE_DELIMITED = 2         # a length, then bytes or a message
+    WIRE_GROUP_START = 3
+    WIRE_GROUP_END = 4
+    WIRE_FIXED32 = 5
 
 # An iterator over the fields of a message.
 cdef struct Fields "kv_fields":
@@ -76,12 +84,12 @@ cdef inline void skip_group(kv_rd *r, uint32_t number) noexcept nogil:
     open_numbers[0] = number
     while r.p < r.end:
         tag = next_tag(r)
-        if tag & 7 == 3:
+        if tag & 7 == WIRE_GROUP_START:
             if depth == PB_GROUP_DEPTH_MAX:
                 break
             open_numbers[depth] = tag >> 3
             depth += 1
-        elif tag & 7 == 4:
+        elif tag & 7 == WIRE_GROUP_END:
             depth -= 1
             if open_numbers[depth] != tag >> 3:
                 break
@@ -96,15 +104,15 @@ cdef inline void skip_field(kv_rd *r, uint32_t tag) noexcept nogil:
     """Skips the value that follows `tag`. Sets r.bad if it is malformed."""
     cdef kv_slice s
     cdef uint32_t wire = tag & 7
-    if wire == 0:
+    if wire == WIRE_VARINT:
         kv_get_varint(r)
-    elif wire == 1:
+    elif wire == WIRE_FIXED64:
         kv_get_bytes(r, 8)
-    elif wire == 2:
+    elif wire == WIRE_DELIMITED:
         next_slice(r, &s)
-    elif wire == 5:
+    elif wire == WIRE_FIXED32:
         kv_get_bytes(r, 4)
-    elif wire == 3:
+    elif wire == WIRE_GROUP_START:
         skip_group(r, tag >> 3)
     else:
         mark_malformed(r)
@@ -127,9 +135,9 @@ cdef inline bint next_field "kv_next_field"(Fields *f) noexcept nogil:
     if f.r.p >= f.r.end:
         return False
     f.tag = next_tag(&f.r)
-    if f.tag & 7 == 0:
+    if f.tag & 7 == WIRE_VARINT:
         f.value = kv_get_varint(&f.r)
-    elif f.tag & 7 == 2:
+    elif f.tag & 7 == WIRE_DELIMITED:
         next_slice(&f.r, &f.data)
     else:
         skip_field(&f.r, f.tag)
@@ -142,7 +150,7 @@ cdef inline int decode_status(const Fields *f) noexcept nogil:
 
 cdef inline uint32_t delimited_number(const Fields *f) noexcept nogil:
     """Returns the current field's number if it holds bytes or a message, otherwise 0."""
-    return f.tag >> 3 if f.tag & 7 == 2 else 0
+    return f.tag >> 3 if f.tag & 7 == WIRE_DELIMITED else 0
 
 
 cdef inline bint next_repeated(Fields *f, uint32_t number) noexcept nogil:
@@ -156,7 +164,7 @@ cdef inline bint next_repeated(Fields *f, uint32_t number) noexcept nogil:
 # Each read_* stores the current field in *out if its number and wire type match.
 
 cdef inline void read_bytes(const Fields *f, uint32_t number, kv_slice *out) noexcept nogil:
-    if f.tag == number << 3 | 2:
+    if f.tag == number << 3 | WIRE_DELIMITED:
         out[0] = f.data
 
 
@@ -212,8 +220,8 @@ cdef inline void put_int_pair(kv_buf *b, uint8_t tag, uint64_t x, uint64_t y) no
     """Appends a nested message whose fields 1 and 2 are the integers x and y."""
     kv_put_u8(b, tag)
     kv_put_u8(b, <uint8_t>(int_field_size(x) + int_field_size(y)))
-    put_int_field(b, 0x08, x)
-    put_int_field(b, 0x10, y)
+    put_int_field(b, 1 << 3 | WIRE_VARINT, x)
+    put_int_field(b, 2 << 3 | WIRE_VARINT, y)
 
 
 cdef inline void put_message_field(kv_buf *b, uint8_t tag, const uint8_t *p,

@@ -376,9 +376,11 @@ cdef class GrpcCalls:
 
     cdef int close(self, Call call, uint32_t code) except -1:
         """Reports the final status of a closed stream. `code` is nonzero if it was reset."""
-        status, payload = call.status, call.text or b""
+        status = call.status
+        payload = call.text or b""
         if code == NGHTTP2_REFUSED_STREAM or not call.headers_sent:
-            status, payload = UNPROCESSED, b"the server accepts no more calls on this connection"
+            status = UNPROCESSED
+            payload = b"the server accepts no more calls on this connection"
         elif status == STATUS_NONE:
             status = LOST
             if call.http_status != 200 and call.http_status:
@@ -388,6 +390,7 @@ cdef class GrpcCalls:
         elif status == 0 and call.unary:
             payload = call.response
             if payload is None:
-                status, payload = LOST, b"the server reported success but sent no response"
+                status = LOST
+                payload = b"the server reported success but sent no response"
         self.events.append((call.waiter, status, payload))
         self.remove(call)

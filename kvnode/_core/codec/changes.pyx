@@ -18,8 +18,8 @@ from kvnode._core.bytes.buf cimport (
 )
 from kvnode._core.bytes.crc cimport kv_crc32c, kv_crc_init
 from kvnode._core.bytes.protobuf_fields cimport (
-    Fields, bytes_field_size, fields_of, int_field_size, next_field, next_repeated, put_int_field,
-    put_message_field, read_bool, read_bytes, read_int,
+    WIRE_DELIMITED, Fields, bytes_field_size, fields_of, int_field_size, next_field, next_repeated,
+    put_int_field, put_message_field, read_bool, read_bytes, read_int,
 )
 from kvnode._core.bytes.slices cimport bytes_of, slice_of
 
@@ -86,7 +86,7 @@ cdef kv_slice without_stamp(kv_slice kv) noexcept nogil:
     cdef Fields f = fields_of(kv.p, kv.n)
     cdef size_t at = 0
     while next_field(&f):
-        if f.tag == STAMP << 3 | 2 and f.r.p == f.r.end:
+        if f.tag == STAMP << 3 | WIRE_DELIMITED and f.r.p == f.r.end:
             return kv_slice(kv.p, at)
         at = f.r.p - kv.p
     return kv
@@ -107,7 +107,7 @@ cdef uint32_t add_contents(uint32_t crc, const Parts *parts) noexcept nogil:
 
 
 cdef bint is_known(uint32_t tag) noexcept nogil:
-    return tag in (FORMAT << 3, LABEL << 3 | 2, LEASES << 3 | 2, EVENTS << 3 | 2)
+    return tag in (FORMAT << 3, LABEL << 3 | WIRE_DELIMITED, LEASES << 3 | WIRE_DELIMITED, EVENTS << 3 | WIRE_DELIMITED)
 
 
 def whole_fields_size(bytearray data not None):
@@ -270,11 +270,11 @@ cdef class ChangeBuffer:
         elif not self.stamped:
             kv_buf_clear(&self.kv)
             kv_put_bytes(&self.kv, kv.p, kv.n)
-            kv_put_varint(&self.kv, STAMP << 3 | 2)
+            kv_put_varint(&self.kv, STAMP << 3 | WIRE_DELIMITED)
             kv_put_u8(&self.kv, <uint8_t>int_field_size(self.time_ms))
             put_int_field(&self.kv, 0x08, self.time_ms)
             kv = kv_slice(self.kv.p, self.kv.n)
-        kv_put_u8(&self.events, EVENTS << 3 | 2)
+        kv_put_u8(&self.events, EVENTS << 3 | WIRE_DELIMITED)
         kv_put_varint(&self.events, int_field_size(change.deleted) + bytes_field_size(kv.n))
         put_int_field(&self.events, 0x08, change.deleted)
         put_message_field(&self.events, 0x12, kv.p, kv.n)

@@ -5,7 +5,7 @@ They return ENV_ITEM, ENV_END or a negative error. Writers append to a kv_buf, w
 `err` once at the end. Nothing here touches Python objects.
 """
 
-from libc.stdint cimport uint8_t, uint32_t, uint64_t
+from libc.stdint cimport uint8_t, uint16_t, uint32_t, uint64_t
 
 from kvnode._core.bytes.buf cimport kv_buf, kv_rd, kv_slice
 
@@ -32,6 +32,15 @@ cdef enum:
     ENV_BAD = -1               # CODE_MALFORMED
     ENV_BAD_FLAGS = -2         # CODE_UNKNOWN_FLAGS
     ENV_BAD_VERSION = -3       # CODE_MALFORMED
+
+# As it is encoded. Readers check it, and return a Group.
+cdef packed struct GroupHeader:
+    uint8_t version, flags
+    uint16_t zero2
+    uint32_t count, size, user
+    uint64_t session, sequence, lowest, member, incarnation
+    uint32_t slot, zero60
+    uint64_t time_ms, stored_max
 
 cdef struct Group:
     uint8_t flags

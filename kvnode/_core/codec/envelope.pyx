@@ -77,14 +77,6 @@ cdef packed struct ShortHeader:
     uint16_t author_bytes      # of a request, otherwise zero
     uint32_t size              # groups of a batch, otherwise bytes of the body
 
-cdef packed struct GroupHeader:
-    uint8_t version, flags
-    uint16_t zero2
-    uint32_t count, size, user
-    uint64_t session, sequence, lowest, member, incarnation
-    uint32_t slot, zero60
-    uint64_t time_ms, stored_max
-
 cdef packed struct ResultsHeader:
     uint32_t slot, count
     uint64_t incarnation

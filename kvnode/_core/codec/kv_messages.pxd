@@ -151,7 +151,7 @@ cdef uint8_t *kv_write(uint8_t *dst, const KeyValue *kv) noexcept nogil
 
 # Returns the header's size without its tag and length.
 cdef size_t header_size(const RespHeader *h) noexcept nogil
-# Every `h` below may be NULL to omit the header. A header of zeros is written as an empty message.
+# Every `header` below may be NULL to omit it. A header of zeros is written as an empty message.
 cdef void put_header(kv_buf *b, const RespHeader *h) noexcept nogil
 # Inserts the header at offset `at`. Use it if the revision is only known once the response is
 # complete, and start that response with h = NULL.

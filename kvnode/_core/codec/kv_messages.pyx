@@ -36,15 +36,19 @@ from kvnode._core.bytes.buf cimport (
     kv_varint_write,
 )
 from kvnode._core.bytes.protobuf_fields cimport (
-    Fields, bytes_field_size, decode_status, delimited_number, fields_of, int_field_size,
-    next_field, next_repeated, put_int_field, put_int_pair, put_message_field, read_bool,
-    read_bytes, read_enum, read_int, write_bytes_field, write_int_field,
+    WIRE_DELIMITED, WIRE_VARINT, Fields, bytes_field_size, decode_status, delimited_number,
+    fields_of, int_field_size, next_field, next_repeated, put_int_field, put_int_pair,
+    put_message_field, read_bool, read_bytes, read_enum, read_int, write_bytes_field,
+    write_int_field,
 )
 from kvnode._core.shared.codes cimport (
     CODE_MALFORMED, CODE_NESTED_TOO_DEEP, CODE_OK, CODE_UNAVAILABLE,
 )
 
 from kvnode.base.limits import TXN_DEPTH_MAX
+
+cdef enum:
+    FIELD_REVISION_AT_TIME = 1000      # kvnode's addition to RangeResponse
 
 cdef int txn_depth_max = TXN_DEPTH_MAX
 # The size of an operation's struct, indexed by OP_*.
@@ -153,7 +157,7 @@ cdef int decode_compare(kv_slice body, Compare *out) noexcept nogil:
         if delimited_number(&f) == UNION_VALUE:
             out.value = f.data
             out.union_case = UNION_VALUE
-        elif f.tag & 7 == 0 and f.tag >> 3 in (UNION_VERSION, UNION_CREATE, UNION_MOD, UNION_LEASE):
+        elif f.tag & 7 == WIRE_VARINT and f.tag >> 3 in (UNION_VERSION, UNION_CREATE, UNION_MOD, UNION_LEASE):
             out.number = <int64_t>f.value
             out.union_case = f.tag >> 3
     return decode_status(&f)
@@ -230,9 +234,12 @@ cdef int decode_txn_level(kv_slice body, TxnReq *out, int depth, bint is_copy,
     if depth > txn_depth_max:
         return CODE_NESTED_TOO_DEEP
     while next_field(&f):
-        compares += delimited_number(&f) == 1
-        successes += delimited_number(&f) == 2
-        failures += delimited_number(&f) == 3
+        if delimited_number(&f) == 1:
+            compares += 1
+        if delimited_number(&f) == 2:
+            successes += 1
+        if delimited_number(&f) == 3:
+            failures += 1
     if f.r.bad:
         return CODE_MALFORMED
     out.compare = <Compare *>kv_arena_alloc(arena, compares * sizeof(Compare))
@@ -255,7 +262,7 @@ cdef int decode_txn_level(kv_slice body, TxnReq *out, int depth, bint is_copy,
 
 
 cdef int decode_txn(const uint8_t *p, size_t n, TxnReq *out, kv_arena *arena) noexcept nogil:
-    return decode_txn_level(kv_slice(p, n), out, 1, False, arena)
+    return decode_txn_level(kv_slice(p, n), out, depth=1, is_copy=False, arena=arena)
 
 
 # --- batches ------------------------------------------------------------------------------------
@@ -361,7 +368,7 @@ cdef void range_finish(kv_buf *b, const RangeReq *r, bint more, int64_t count) n
     put_int_field(b, 0x18, 1 if more else 0)
     put_int_field(b, 0x20, <uint64_t>count)
     if r.time_ms:
-        kv_put_varint(b, 1000 << 3)
+        kv_put_varint(b, FIELD_REVISION_AT_TIME << 3)
         kv_put_varint(b, r.revision)
 
 
@@ -394,7 +401,7 @@ cdef void op_close(kv_buf *b, int kind, size_t open_at) noexcept nogil:
     cdef uint8_t *d = insert_gap(b, open_at, kv_varint_size(inner) + kv_varint_size(outer) - 2)
     if d != NULL:
         d = kv_varint_write(d - 1, outer)
-        d[0] = <uint8_t>(kind << 3 | 2)
+        d[0] = <uint8_t>(kind << 3 | WIRE_DELIMITED)
         kv_varint_write(d + 1, inner)
 
 

@@ -8,8 +8,8 @@ from libc.stdint cimport int64_t, uint8_t, uint64_t
 
 from kvnode._core.bytes.buf cimport kv_buf, kv_buf_free, kv_put_u8, kv_put_varint, kv_slice
 from kvnode._core.bytes.protobuf_fields cimport (
-    Fields, bytes_field_size, fields_of, next_field, put_bytes_field, put_int_field, put_int_pair,
-    put_message_field,
+    WIRE_DELIMITED, WIRE_VARINT, Fields, bytes_field_size, fields_of, next_field, put_bytes_field,
+    put_int_field, put_int_pair, put_message_field,
 )
 from kvnode._core.bytes.slices cimport bytes_of, empty_buf, slice_of, take_bytes
 from kvnode._core.codec.kv_messages cimport TARGET_VALUE, UNION_VERSION
@@ -25,9 +25,9 @@ def decode_fields(bytes message not None, error=DecodeError) -> list:
     cdef Fields f = fields_of(message, len(message))
     out = []
     while next_field(&f):
-        if f.tag & 7 == 0:
+        if f.tag & 7 == WIRE_VARINT:
             out.append((f.tag >> 3, f.value))
-        elif f.tag & 7 == 2:
+        elif f.tag & 7 == WIRE_DELIMITED:
             out.append((f.tag >> 3, bytes_of(f.data)))
     if f.r.bad:
         raise error("a protobuf message is truncated or malformed")
@@ -118,7 +118,7 @@ def encode_compare(bytes key not None, int result, int target, operand=None,
 def encode_op(int kind, bytes request not None):
     """Encodes a RequestOp. `kind` is 1 (range), 2 (put), 3 (delete range) or 4 (transaction)."""
     cdef kv_buf b = empty_buf()
-    put_message_field(&b, <uint8_t>(kind << 3 | 2), request, len(request))
+    put_message_field(&b, <uint8_t>(kind << 3 | WIRE_DELIMITED), request, len(request))
     return take_bytes(&b)
 
 

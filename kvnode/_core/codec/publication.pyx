@@ -11,8 +11,9 @@ from libc.string cimport memset
 
 from kvnode._core.bytes.buf cimport kv_rd
 from kvnode._core.bytes.protobuf_fields cimport (
-    Fields, decode_status, delimited_number, fields_of, next_field, next_repeated, next_slice,
-    next_tag, read_bool, read_bytes, read_int, skip_field,
+    WIRE_DELIMITED, WIRE_GROUP_END, WIRE_GROUP_START, Fields, decode_status, delimited_number,
+    fields_of, next_field, next_repeated, next_slice, next_tag, read_bool, read_bytes, read_int,
+    skip_field,
 )
 from kvnode._core.codec.kv_messages cimport decode_put
 from kvnode._core.codec.stamp_messages cimport check_message
@@ -28,9 +29,6 @@ cdef enum:
     FIELD_EXCLUDED = 5
     FIELD_MESSAGE = 6
 
-    WIRE_DELIMITED = 2
-    WIRE_GROUP_START = 3
-    WIRE_GROUP_END = 4
 
 cdef size_t fields_max = PUBLISH_FIELDS_MAX
 
@@ -74,7 +72,8 @@ cdef int add_pattern(kv_slice body, Publication *out) noexcept nogil:
             return CODE_TOO_MANY_OPS
         pattern.parts[pattern.parts_n] = f.data
         pattern.parts_n += 1
-    out.excluded_n += pattern.parts_n != 0       # without parts it matches no key
+    if pattern.parts_n != 0:       # without parts it matches no key
+        out.excluded_n += 1
     return decode_status(&f)
 
 

@@ -114,11 +114,14 @@ cdef void add_ops(Shape *shape, const Op *ops, size_t n) noexcept nogil:
             shape.writes += 1
         elif ops[i].kind == OP_DELETE_RANGE:
             shape.writes += 1
-            shape.scans += ops[i].body.delete_req.range_end.n != 0
+            if ops[i].body.delete_req.range_end.n != 0:
+                shape.scans += 1
         elif ops[i].kind == OP_RANGE:
-            shape.scans += ops[i].body.range_req.range_end.n != 0
+            if ops[i].body.range_req.range_end.n != 0:
+                shape.scans += 1
             shape.serializable += ops[i].body.range_req.serializable
-            shape.linearizable += not ops[i].body.range_req.serializable
+            if not ops[i].body.range_req.serializable:
+                shape.linearizable += 1
         elif ops[i].kind == OP_TXN:
             shape.linearizable += 1
             add_txn(shape, ops[i].body.txn_req)
@@ -127,7 +130,8 @@ cdef void add_ops(Shape *shape, const Op *ops, size_t n) noexcept nogil:
 cdef void add_txn(Shape *shape, const TxnReq *r) noexcept nogil:
     cdef size_t i
     for i in range(r.compare_n):
-        shape.scans += r.compare[i].range_end.n != 0
+        if r.compare[i].range_end.n != 0:
+            shape.scans += 1
     add_ops(shape, r.success, r.success_n)
     add_ops(shape, r.failure, r.failure_n)
 
@@ -237,7 +241,8 @@ cdef int inspect_request(int kind, const uint8_t *p, size_t n, int64_t max_txn_o
         return decode_range(p, n, &rng) or check_range(&rng)
     if kind == KIND_DELETE_RANGE:
         code = decode_delete_range(p, n, &delete) or check_delete_range(&delete)
-        shape.scans += delete.range_end.n != 0
+        if delete.range_end.n != 0:
+            shape.scans += 1
         return code
     if kind == KIND_TXN:
         code = decode_txn(p, n, &txn, arena) or check_txn(&txn, max_txn_ops, arena)

@@ -16,7 +16,9 @@ from cpython.unicode cimport PyUnicode_DecodeUTF8
 from libc.stdint cimport int64_t, uint32_t, uint64_t
 
 from kvnode._core.bytes.buf cimport kv_slice
-from kvnode._core.bytes.protobuf_fields cimport Fields, delimited_number, fields_of, next_field
+from kvnode._core.bytes.protobuf_fields cimport (
+    WIRE_DELIMITED, WIRE_VARINT, Fields, delimited_number, fields_of, next_field,
+)
 from kvnode._core.bytes.slices cimport bytes_of, slice_of
 
 from kvnode.base.errors import DecodeError
@@ -88,7 +90,7 @@ cdef class Shape:
         cdef void *setter = PyType_GetSlot(Py_TYPE(descriptor), Py_tp_descr_set)
         assert setter != NULL and descriptor.__objclass__       # it is one of the `__slots__`
         self.fields[self.count] = Field(
-            number << 3 | (0 if kind <= BOOL or kind == CHOICE else 2), kind, many, optional,
+            number << 3 | (WIRE_VARINT if kind <= BOOL or kind == CHOICE else WIRE_DELIMITED), kind, many, optional,
             <PyObject *> descriptor, <descrsetfunc> setter)
         self.descriptors.append(descriptor)
         self.details.append(detail)

@@ -15,8 +15,8 @@ from libc.string cimport memset
 
 from kvnode._core.bytes.buf cimport kv_put_varint
 from kvnode._core.bytes.protobuf_fields cimport (
-    Fields, bytes_field_size, decode_status, fields_of, int_field_size, next_field, put_bytes_field,
-    put_int_field, read_bytes, read_enum, read_int,
+    WIRE_DELIMITED, Fields, bytes_field_size, decode_status, fields_of, int_field_size, next_field,
+    put_bytes_field, put_int_field, read_bytes, read_enum, read_int,
 )
 from kvnode._core.shared.codes cimport CODE_MALFORMED, CODE_MESSAGE_TOO_LONG, CODE_OK
 
@@ -39,7 +39,12 @@ cdef bint is_utf8(kv_slice text) noexcept nogil:
         at += 1
         if lead < 0x80:
             continue
-        more = 1 + (lead >= 0xE0) + (lead >= 0xF0)
+        if lead >= 0xF0:
+            more = 3
+        elif lead >= 0xE0:
+            more = 2
+        else:
+            more = 1
         if not 0xC0 <= lead < 0xF8 or more > text.n - at:
             return False
         letter = lead & (0x3F >> more)
@@ -98,6 +103,6 @@ cdef void put_stamp_field(kv_buf *b, const StampMessage *s) noexcept nogil:
     cdef size_t n = (int_field_size(s.time_ms) + bytes_field_size(s.author.n)
                      + int_field_size(s.kind) + bytes_field_size(s.message.n))
     if n:
-        kv_put_varint(b, FIELD_STAMP << 3 | 2)
+        kv_put_varint(b, FIELD_STAMP << 3 | WIRE_DELIMITED)
         kv_put_varint(b, n)
         put_stamp(b, s)

@@ -16,7 +16,8 @@ from kvnode._core.bytes.buf cimport (
     kv_buf_clear, kv_buf_free, kv_load_be64, kv_put_bytes, kv_put_varint, kv_slice,
 )
 from kvnode._core.bytes.protobuf_fields cimport (
-    Fields, bytes_field_size, fields_of, int_field_size, put_int_field, put_message_field,
+    WIRE_DELIMITED, Fields, bytes_field_size, fields_of, int_field_size, put_int_field,
+    put_message_field,
 )
 from kvnode._core.bytes.slices cimport bytes_of, slice_of
 from kvnode._core.codec.changes cimport Change, next_change
@@ -84,7 +85,8 @@ cdef class HistoryFilter:
         kv_buf_clear(&self.events)
         while next_change(&message, &change):
             if change.revision != revision:
-                revision, stamp = change.revision, stamp_of_kv(change.kv)
+                revision = change.revision
+                stamp = stamp_of_kv(change.kv)
             if first <= revision <= last and self.keeps(kv_of(&change).key, revision):
                 self.append(&change, stamp)
                 stamp.n = 0
@@ -95,10 +97,10 @@ cdef class HistoryFilter:
         kv_buf_clear(&self.kv)
         kv_put_bytes(&self.kv, change.kv.p, change.kv.n)
         if stamp.n and not stamp_of_kv(change.kv).n:
-            kv_put_varint(&self.kv, STAMP << 3 | 2)
+            kv_put_varint(&self.kv, STAMP << 3 | WIRE_DELIMITED)
             kv_put_varint(&self.kv, stamp.n)
             kv_put_bytes(&self.kv, stamp.p, stamp.n)
-        kv_put_varint(&self.events, EVENTS << 3 | 2)
+        kv_put_varint(&self.events, EVENTS << 3 | WIRE_DELIMITED)
         kv_put_varint(&self.events, int_field_size(change.deleted) + bytes_field_size(self.kv.n))
         put_int_field(&self.events, 0x08, change.deleted)
         put_message_field(&self.events, 0x12, self.kv.p, self.kv.n)
@@ -109,7 +111,8 @@ cdef class HistoryFilter:
     cdef int scan(self, const KeyValue *kv, int64_t revision, bint deleted) except -1 nogil:
         # A new key replaces nothing, unless the same revision has deleted it.
         if revision != self.newest:
-            self.newest, self.newest_deletes = revision, False
+            self.newest = revision
+            self.newest_deletes = False
         self.newest_deletes |= deleted
         if kv.version != 1 or self.newest_deletes:
             with gil:

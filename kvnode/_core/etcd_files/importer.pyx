@@ -174,7 +174,8 @@ cdef class ChangeWalk:
             return False
         cdef kv_slice data = slice_of(self.current.data)
         self.message = fields_of(data.p, data.n)
-        self.first, self.last = self.current.first, self.current.last
+        self.first = self.current.first
+        self.last = self.current.last
         for id, ttl in self.current.leases.items():
             self.leases[id] = ttl or self.leases.get(id, 0)
         return True

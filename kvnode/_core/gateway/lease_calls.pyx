@@ -178,7 +178,8 @@ cdef class LeaseCalls(Methods):
         r.lease = decoded.id
         r.keys = decoded.keys
         self.queued[method].push_back(r)
-        self.keep_alives += method == KEEP_ALIVE
+        if method == KEEP_ALIVE:
+            self.keep_alives += 1
         self.open_count += 1
         return self.request_turn()
 
@@ -351,7 +352,8 @@ cdef class LeaseCalls(Methods):
 
     cdef int add_job(self, Request r, Listing listing) except -1:
         cdef Job job = Job()
-        job.request, job.listing = r, listing
+        job.request = r
+        job.listing = listing
         self.jobs.setdefault(r.user, deque()).append(job)
         self.open_count += 1
         return 0

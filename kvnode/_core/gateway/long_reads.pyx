@@ -302,7 +302,7 @@ cdef class LongReads:
         for _ in range(2):
             if r.state.sizing:
                 rc = size_slice(reader, r)
-                self.charge(r)          # this also covers the second pass, which needs the same set
+                self.charge(r)          # the second pass needs no more memory than this
                 if holds_too_much(self.writers.accounts, r):
                     rc = REC_NOMEM
                 if rc == RANGE_MORE:
@@ -387,7 +387,7 @@ cdef class LongReads:
         if r.mode == LONG_STREAM:
             if r.last:
                 inner += 2 + header_size(&r.head)
-            kv_put_varint(&r.out, 0x0A)              # RangeStreamResponse.range_response
+            kv_put_varint(&r.out, 0x0A)
             kv_put_varint(&r.out, inner)
         r.left = r.out.n + inner
         if self.refuse_large(r, r.left):

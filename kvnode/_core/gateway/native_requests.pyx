@@ -319,7 +319,9 @@ cdef class NativeRequests:
         if not self.take_items(c, &rest, p, n, &at):
             return 0
         cdef Backlog backlog = Backlog()
-        backlog.header, backlog.items, backlog.later = rest, p[at:n], deque()
+        backlog.header = rest
+        backlog.items = p[at:n]
+        backlog.later = deque()
         backlog.holder = Holder(t.accounts, t.socket_of[c.number].end)
         backlog.holder.add(n - at)
         self.backlogs[key_of(c)] = backlog

@@ -97,7 +97,7 @@ cdef inline uint64_t shortage_of(SharedCounters counters) noexcept:
 
 
 cdef bint may_add_data(int kind, const uint8_t *p, size_t n, kv_arena *arena) noexcept:
-    """Judges a valid write."""
+    """Returns whether a valid write may make the database larger."""
     cdef TxnReq txn
     cdef Publication publication
     if kind == KIND_PUBLISH:
@@ -145,7 +145,9 @@ cdef cpp_bool has_waited_longer(Account *a, Account *b) noexcept nogil:
 cdef size_t summary_bytes(const uint8_t *p, size_t n) noexcept nogil:
     """Returns how much of a response goes with APPLIED: its header and `succeeded`."""
     cdef size_t size = min(n, 2 + <size_t> p[1]) if n > 1 else 0      # a header is under 128 bytes
-    return size + 2 if size + 2 <= n and p[size] == 0x10 and p[size + 1] == 1 else size
+    if size + 2 <= n and p[size] == 0x10 and p[size + 1] == 1:
+        size += 2
+    return size
 
 
 cdef void count_failed(Slot *s, const Group *g) noexcept nogil:
@@ -510,7 +512,7 @@ cdef class Proposer:
         It needs no session, so it is available even if the session's window is full."""
         cdef RequestHandle ref = self.own.handle(0, 0, 0, 0, 0, USER_NODE)
         self.seal()
-        self.accounts.start_write(&ref, False)
+        self.accounts.start_write(&ref, reads=False)
         self.open_group(&ref, 1, Origin(0, 0, 0), 0)
         self.seal()
         return self.sealed.pop()
@@ -518,7 +520,7 @@ cdef class Proposer:
     @property
     def queued_bytes(self) -> int:
         """The size of the current, unsealed proposal."""
-        return self.batch.n * (self.batch_groups > 0) + self.own_body.n
+        return (self.batch.n if self.batch_groups > 0 else 0) + self.own_body.n
 
     @property
     def overloaded(self) -> bool:
@@ -540,7 +542,7 @@ cdef class Proposer:
         cdef const uint8_t *p = &body[0] if body.shape[0] else NULL
         cdef size_t n = body.shape[0]
         cdef Request q = Request(kind, 0, slice_of(author), kv_slice(p, n))
-        self.accounts.start_write(&ref, False)
+        self.accounts.start_write(&ref, reads=False)
         self.add_own(&ref, &q)
 
     def read(self, uint32_t token, const unsigned char[::1] body not None) -> None:

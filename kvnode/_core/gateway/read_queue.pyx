@@ -141,7 +141,8 @@ cdef class ReadQueue:
                                       body, code, size, self.longs.queued_ns, self.started_ns)
 
     cdef int refuse_set(self, ReadSet *s, int code) except -1:
-        self.longs.queued_ns, self.started_ns = s.since_ns, meter_now_ns()
+        self.longs.queued_ns = s.since_ns
+        self.started_ns = meter_now_ns()
         for item in s.items:
             self.note(&item, kv_slice(s.bodies.p + item.at, item.n), code, 0)
             self.writers.of(&item.ref).refuse(&item.ref, code)
@@ -157,7 +158,8 @@ cdef class ReadQueue:
         cdef uint64_t before, until = work_done() + QUEUE_WORK
         if s.items.empty():
             return 0
-        self.longs.queued_ns, self.started_ns = s.since_ns, meter_now_ns()
+        self.longs.queued_ns = s.since_ns
+        self.started_ns = meter_now_ns()
         self.admission.use_snapshot(reader)
         for item in s.items:
             writer = self.writers.of(&item.ref)

@@ -17,7 +17,8 @@ cdef class SlowRequests:
     cdef inline bint wants(self, const RequestHandle *ref, uint64_t now_ns) noexcept:
         if ref.arrived_us == 0 or now_ns <= ref.arrived_us * 1000 + self.threshold_ns:
             return False
-        self.missed += self.room == 0
+        if self.room == 0:
+            self.missed += 1
         return self.room != 0
 
     # It was proposed or queued at `queued_ns`. A read began at `started_ns`; a write passes 0.

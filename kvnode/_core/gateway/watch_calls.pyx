@@ -198,7 +198,7 @@ cdef class WatchCalls(Methods):
             return self.on_create(s, q)
         if q.kind == WATCH_CANCEL:
             if hub.cancel(s, q.watch_id):
-                hub.control(s, hub.revision, q.watch_id, False, True, 0, b"")
+                hub.control(s, hub.revision, q.watch_id, created=False, canceled=True, compact_revision=0, reason=b"")
         elif q.kind == WATCH_PROGRESS:
             self.progress_requests.add(s.call.number)
         return 0
@@ -217,7 +217,7 @@ cdef class WatchCalls(Methods):
                     hub.reader, self.calls.user(w.stream.call), w.node.key, w.node.end)
                 if code:
                     hub.kill(w)
-                    hub.control(w.stream, hub.revision, w.id, False, True, 0, reason_of(code))
+                    hub.control(w.stream, hub.revision, w.id, created=False, canceled=True, compact_revision=0, reason=reason_of(code))
         return 0
 
     cdef int on_create(self, Stream *s, WatchReq *q) except -1:
@@ -231,5 +231,5 @@ cdef class WatchCalls(Methods):
             code = self.admission.read(hub.reader, self.calls.user(s.call), q.key, q.range_end)
             error = reason_of(code) if code else hub.create(s, q)
         if error is not None:
-            return hub.control(s, hub.revision, -1, True, True, 0, error)
-        return hub.control(s, hub.revision, q.watch_id, True, False, 0, b"")
+            return hub.control(s, hub.revision, id=-1, created=True, canceled=True, compact_revision=0, reason=error)
+        return hub.control(s, hub.revision, q.watch_id, created=True, canceled=False, compact_revision=0, reason=b"")

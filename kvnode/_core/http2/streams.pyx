@@ -132,7 +132,8 @@ cdef list metadata_of(Stream *s):
         raise MemoryError
     pairs = []
     while p < s.metadata.p + s.metadata.n:
-        n, m = kv_load_u32(p), kv_load_u32(p + 4)
+        n = kv_load_u32(p)
+        m = kv_load_u32(p + 4)
         pairs.append((p[8:8 + n], p[8 + n:8 + n + m]))
         p += 8 + n + m
     return pairs

@@ -171,8 +171,10 @@ cdef class History:
         cdef bint is_write = type(claim) is Write
         if not 0 < at <= REVISION_MAX:
             return self.tally.wrong(number, "a revision is impossible")
-        claim.model, claim.at, claim.number = model, at, number
-        claim.position = 2 * at + (not is_write)
+        claim.model = model
+        claim.at = at
+        claim.number = number
+        claim.position = 2 * at if is_write else 2 * at + 1      # a revision's write comes first
         claim.size_bytes += CLAIM_BYTES
         self.see(at)
         if claim.position <= self.position:
@@ -218,4 +220,5 @@ cdef class History:
         cdef int64_t skipped = claim.model.skipped
         if problem := claim.check():
             self.tally.wrong(claim.number, problem)
-        self.checked.skipped += claim.model.skipped > skipped
+        if claim.model.skipped > skipped:
+            self.checked.skipped += 1

@@ -175,7 +175,8 @@ cdef class KeySet:
         self.checksum += self.checksum_of(scatter(index), revision, stamp)
         self.revision = max(self.revision, revision)
         self.newest = max(self.newest, index)
-        self.created += index >= self.count or self.revisions[index] == 0
+        if index >= self.count or self.revisions[index] == 0:
+            self.created += 1
         if index < self.count and revision > abs(self.revisions[index]):
             self.revisions[index] = revision if stamp else -revision
 

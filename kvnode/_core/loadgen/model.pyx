@@ -40,7 +40,9 @@ cdef class Model:
             state = &self.states[fact.index]
             added = <int> (fact.revision > 0) - <int> (state.revision > 0)
             state.revision = fact.revision or -at
-            state.created, state.version, state.stamp = fact.created, fact.version, fact.stamp
+            state.created = fact.created
+            state.version = fact.version
+            state.stamp = fact.stamp
             if added and self.is_sorted:
                 self.add_to_sums(fact.index, added)
         if added:
@@ -52,7 +54,8 @@ cdef class Model:
         cdef Fact fact = Fact(index, at if stamp else 0, at, 1, stamp)
         cdef State *state
         if at != self.last_write:
-            self.last_write, self.last_write_keys = at, 0
+            self.last_write = at
+            self.last_write_keys = 0
         self.last_write_keys += 1
         if index < self.size:
             state = &self.states[index]

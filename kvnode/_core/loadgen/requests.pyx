@@ -142,7 +142,12 @@ cdef class Request:
             # One probe compares with an older revision, and the other claims that the key is new.
             self.probing = True
             known = self.revision
-            self.revision = (known - 1) * (template.begun % 2) if known else NO_REVISION
+            if not known:
+                self.revision = NO_REVISION
+            elif template.begun % 2:
+                self.revision = known - 1
+            else:
+                self.revision = 0
 
     cdef bytes encode(self):
         """Returns the next request, and sets `kind` and `stored_bytes`."""
@@ -175,7 +180,8 @@ cdef class Request:
             raise MemoryError
         self.end()
         if self.keys.verify and self.kind in (KIND_PUT, KIND_TXN, KIND_RANGE):
-            self.ticket, self.has_ticket = self.keys.history.open(), True
+            self.ticket = self.keys.history.open()
+            self.has_ticket = True
         self.stored_bytes = 0
         if self.kind == KIND_PUT or self.kind == KIND_TXN:
             self.stored_bytes = body.n + self.key_count * overhead_bytes(self.keys)
@@ -188,7 +194,7 @@ cdef class Request:
         if self.action != BATCH:
             put_int_field(part, 0x10, COMPARE_MOD)
             put_bytes_field(part, 0x1A, self.keys.key(self.index))
-            kv_put_u8(part, 0x30)                   # mod_revision, written even if it is 0
+            kv_put_u8(part, 0x30)      # written even if it is 0
             kv_put_varint(part, self.revision)
             put_message_field(body, COMPARE, part.p, part.n)
             kv_buf_clear(part)
@@ -335,7 +341,9 @@ cdef class Request:
         cdef Fields f = fields_of(response.p, response.n)
         cdef int64_t results = 0, revision = header_revision(response)
         cdef bint succeeded = self.action == PUT or int_at(response, 2)
-        cdef int tag = OP_RANGE if not succeeded else OP_DELETE if self.action == DELETE else OP_PUT
+        cdef int tag = OP_RANGE
+        if succeeded:
+            tag = OP_DELETE if self.action == DELETE else OP_PUT
         cdef kv_slice result = kv_slice(NULL, 0)
         cdef bint changes = self.action != DELETE or self.revision != 0
         self.keys.history.checked.writes += 1
@@ -356,9 +364,9 @@ cdef class Request:
             return self.check_range(result, revision, count_records(result))
         if self.probing and self.revision:
             return FALSE_COMPARISON
-        if self.action == DELETE and int_at(result, 2) != changes:
+        if self.action == DELETE and int_at(result, 2) != (1 if changes else 0):
             return "a delete reports the wrong number of keys"
-        if revision < self.ticket.revision + changes:
+        if revision < self.ticket.revision + (1 if changes else 0):
             return "a write is not newer than an earlier response"
         if changes:
             self.claim_write(revision)
@@ -367,7 +375,8 @@ cdef class Request:
 
     cdef int claim_write(self, int64_t revision) except -1:
         cdef Write write = Write.__new__(Write)
-        write.index, write.count = self.index, self.key_count
+        write.index = self.index
+        write.count = self.key_count
         write.stamp = 0 if self.action == DELETE else self.planned
         write.compared = self.revision if self.action in (SWAP, DELETE) else -1
         write.is_new = self.template.new_keys

@@ -157,7 +157,9 @@ cdef class SendLoop:
         self.tally = tally
         self.timeout = timeout_ns
         self.end_ns = INT64_MAX - GRACE_NS
-        self.clients, self.unflushed, self.gaps = [], [], []
+        self.clients = []
+        self.unflushed = []
+        self.gaps = []
         for source in sources:
             for _ in range(source.clients):
                 client = Client()
@@ -237,7 +239,8 @@ cdef class SendLoop:
             unsent = [0] * len(self.templates)
             while self.remaining and planned < min(
                     end, first + 1 + max(until - first, 0) // LATENCY_STEPS):
-                unsent[source.plan[<int> OPERATION, source.at]] += planned >= self.tally.start_ns
+                if planned >= self.tally.start_ns:
+                    unsent[source.plan[<int> OPERATION, source.at]] += 1
                 self.remaining -= 1
                 source.advance()
                 planned = self.start + source.plan[<int> DUE, source.at]
@@ -374,7 +377,8 @@ cdef class SendLoop:
         cdef Template template = self.templates[source.plan[<int> OPERATION, source.at]]
         client.planned = self.due(source)
         client.own_delay = self.now - max(client.planned, client.idle_since, self.unconnected_at)
-        self.queued += client.idle_since > client.planned >= self.tally.start_ns
+        if client.idle_since > client.planned >= self.tally.start_ns:
+            self.queued += 1
         client.begin(
             template, source.plan[<int> KEY, source.at], source.plan[<int> RANDOM, source.at])
         source.advance()
@@ -454,14 +458,16 @@ cdef class SendLoop:
             self.tally.wrong(number, client.problem)
         elif outcome == DONE or outcome == NEXT_PAGE:
             self.tally.succeed(number, self.now, latency, client.key_count)
-            self.delayed += measured and client.own_delay > max(<int64_t> MS, latency // 2)
+            if measured and client.own_delay > max(<int64_t> MS, latency // 2):
+                self.delayed += 1
             if outcome == NEXT_PAGE and self.now < self.end_ns and self.remaining:
                 client.planned = self.now
                 client.own_delay = 0
                 self.count_request()
                 return self.send(client)
         elif outcome != CONFLICT or self.may_send():
-            self.conflicts += measured and outcome == CONFLICT
+            if measured and outcome == CONFLICT:
+                self.conflicts += 1
             return self.send(client)
         elif not (self.stopped or self.full):
             self.tally.give_up(number, self.now, latency, "still in conflict when the load ended")
@@ -472,7 +478,8 @@ cdef class SendLoop:
     cdef int release(self, Client client) except -1:
         client.end()
         self.in_flight -= 1
-        self.compactions -= client.action == COMPACT
+        if client.action == COMPACT:
+            self.compactions -= 1
         client.link = None
         client.idle_since = self.now
         client.source.idle.append(client)

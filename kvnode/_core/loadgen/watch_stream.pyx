@@ -119,8 +119,13 @@ cdef class WatchStream:
         watch.created = False
         watch.opened_after = watch.seen.revision
         create = encode_fields([
-            (1, self.keys.prefix), (2, self.keys.end), (3, watch.opened_after + 1),
-            (4, self.progress_notify), (6, self.prev_kv), (7, id)])
+            (1, self.keys.prefix),
+            (2, self.keys.end),
+            (3, watch.opened_after + 1),
+            (4, self.progress_notify),
+            (6, self.prev_kv),
+            (7, id),
+        ])
         self.call.send(encode_fields([(1, create)]), False)
 
     def probe_resumption(self):
@@ -128,7 +133,8 @@ cdef class WatchStream:
         if self.keys.verify and self.is_open and self.earlier.revision and self.is_current():
             self.send_progress_request()    # so that even a short load gets a notification
             watch = Watch(self.keys, 0)
-            watch.seen, watch.is_probe = self.earlier, True
+            watch.seen = self.earlier
+            watch.is_probe = True
             id = len(self.watches) + len(self.canceled) + 1
             self.watches[id] = watch
             self.create(id, watch)
@@ -288,7 +294,8 @@ cdef class WatchStream:
         else:
             self.claim_event(seen, fact, decode_record(bytes_at(event, 3)), at)
         seen.last_events = seen.last_events + 1 if at == seen.last_revision else 1
-        seen.last_revision, seen.last_index = at, fact.index
+        seen.last_revision = at
+        seen.last_index = fact.index
         seen.checksum += keys.checksum_of(scatter(fact.index), at, 0 if kind else fact.stamp or 1)
 
     cdef int claim_event(self, Seen *seen, Fact fact, Record previous, int64_t at) except -1:
@@ -319,7 +326,8 @@ cdef class WatchStream:
 
     cdef int claim_quiet(self, Seen *seen, int64_t until) except -1:
         cdef Quiet claim = Quiet.__new__(Quiet)
-        claim.since, claim.events = seen.last_revision, seen.last_events
+        claim.since = seen.last_revision
+        claim.events = seen.last_events
         self.keys.history.add(claim, self.keys.model, until, self.number)
 
     def finish(self, int64_t now):
@@ -342,4 +350,5 @@ cdef class WatchStream:
                     not extra and watch.seen.checksum != keys.checksum):
                 self.wrong(MISSING_EVENTS)
             else:
-                keys.history.checked.resumptions += watch.is_probe
+                if watch.is_probe:
+                    keys.history.checked.resumptions += 1

@@ -117,7 +117,7 @@ cdef int64_t range_cost(Writer *w, const RangeReq *r, uint64_t work_max) except 
     cdef int64_t records_left = records_read_max(r)
     cdef IndexIter it
     writer_scan(w, &it, r.key, r.range_end)
-    while not 0 < work_max < work and exists(iter_next(&it)):
+    while (work_max == 0 or work <= work_max) and exists(iter_next(&it)):
         work += step_cost(&it, w.compacted)
         if it.meta.mod_main > revision:
             work += COST_HISTORY

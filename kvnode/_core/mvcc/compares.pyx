@@ -13,7 +13,7 @@ from libc.string cimport memset
 from kvnode._core.bytes.buf cimport kv_buf_clear, kv_put_bytes, kv_slice, kv_slice_cmp
 from kvnode._core.codec.kv_messages cimport (
     COMPARE_EQUAL, COMPARE_GREATER, COMPARE_LESS, COMPARE_NOT_EQUAL, TARGET_CREATE, TARGET_LEASE,
-    TARGET_MOD, TARGET_VALUE, TARGET_VERSION, UNION_VALUE, KeyValue, decode_kv,
+    TARGET_MOD, TARGET_VALUE, TARGET_VERSION, UNION_VALUE, UNION_VERSION, KeyValue, decode_kv,
 )
 from kvnode._core.mvcc.budget cimport COST_READ, read_cost, step_cost
 from kvnode._core.mvcc.key_index cimport (
@@ -35,7 +35,7 @@ cdef inline bint satisfies(int32_t result, int sign) noexcept nogil:
         return sign > 0
     if result == COMPARE_LESS:
         return sign < 0
-    return 1
+    return True
 
 
 cdef inline bint holds_for(const Compare *c, const KeyValue *kv) noexcept nogil:
@@ -54,10 +54,12 @@ cdef inline bint holds_for(const Compare *c, const KeyValue *kv) noexcept nogil:
     elif c.target == TARGET_LEASE:
         ours = kv.lease
     else:
-        return satisfies(c.result, 0)
-    if c.union_case == c.target + 4:        # UNION_* has the same order as TARGET_*
+        return satisfies(c.result, sign=0)
+    if c.union_case == UNION_VERSION + c.target:    # both have the same order
         theirs = c.number
-    return satisfies(c.result, (ours > theirs) - (ours < theirs))
+    if ours == theirs:
+        return satisfies(c.result, sign=0)
+    return satisfies(c.result, sign=1 if ours > theirs else -1)
 
 
 cdef inline int load_key(const CompareView *view, const IndexIter *it, bint with_value,
@@ -78,7 +80,9 @@ cdef inline int load_key(const CompareView *view, const IndexIter *it, bint with
     if rc != REC_OK:
         return rc
     work[0] += read_cost(rec.kv.n)
-    return REC_CORRUPT if rec.flags & REC_TOMBSTONE or decode_kv(rec.kv.p, rec.kv.n, kv) else REC_OK
+    if rec.flags & REC_TOMBSTONE or decode_kv(rec.kv.p, rec.kv.n, kv) != CODE_OK:
+        return REC_CORRUPT
+    return REC_OK
 
 
 cdef int compare_step(CompareRun *run, const CompareView *view, const Compare *c,

@@ -223,7 +223,7 @@ cdef int tally_index(const kv_store *ops, void *txn, const Block *block,
     tally[0] = Tally(0, 0)
     cdef int rc = iter_next(&it)
     while rc == REC_OK:
-        add(tally, meta_live(&it.meta), 1)
+        add(tally, live=1 if meta_live(&it.meta) else 0, entries=1)
         rc = iter_next(&it)
     iter_close(&it)
     return REC_OK if rc == REC_NONE else rc
@@ -349,7 +349,7 @@ cdef bint cut_front(Counter *c, void *txn, BlockCopy *rest) except -1 nogil:
                 shared += 1
             front.upper = copy_to(space, kv_slice(it.key.p, shared + 1))
             break
-        add(&front.tally, meta_live(&it.meta), 1)
+        add(&front.tally, live=1 if meta_live(&it.meta) else 0, entries=1)
         if front.tally.entries >= c.block_max // 2:
             previous = copy_to(space, shortened(it.key))
             if previous.n == SHORT_KEY_MAX:
@@ -533,7 +533,7 @@ cdef int counter_flush(Counter *c, void *txn) except -1 nogil:
 
 
 cdef void counter_remove(Counter *c, kv_slice key) noexcept nogil:
-    push_change(&c.removed, key, Position(0, 0), Tally(0, -1))
+    push_change(&c.removed, key, Position(0, 0), Tally(live=0, entries=-1))
 
 
 cdef bint drop_chunk(Counter *c, void *txn, uint8_t *name, uint64_t freed) except -1 nogil:

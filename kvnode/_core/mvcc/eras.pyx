@@ -69,7 +69,8 @@ cdef void eras_add(EraTable *t, uint64_t revision, uint64_t time_ms,
     cdef uint64_t last = t.eras[t.count - 1].high_ms if t.count else 0
     if <int64_t>revision == compacted:      # a recovery or a restore
         t.eras[0] = Era(revision, last, last)
-        t.count, t.dirty = 1, True
+        t.count = 1
+        t.dirty = True
         return
     if time_ms == last:
         return
@@ -115,9 +116,9 @@ cdef int eras_store(EraTable *t, const kv_store *ops, void *txn) noexcept nogil:
 
 # --- reading --------------------------------------------------------------------------------------
 
-cdef inline bint covers(const EraTable *t, size_t era, uint64_t time_ms) noexcept nogil:
-    cdef const Era *e = &t.eras[era]
-    return e.high_ms != 0 and e.low_ms <= time_ms and (time_ms <= e.high_ms or era + 1 == t.count)
+cdef inline bint covers(const EraTable *t, size_t i, uint64_t time_ms) noexcept nogil:
+    cdef const Era *e = &t.eras[i]
+    return e.high_ms != 0 and e.low_ms <= time_ms and (time_ms <= e.high_ms or i + 1 == t.count)
 
 
 cdef inline uint64_t roundest(uint64_t low, uint64_t high) noexcept nogil:
@@ -175,7 +176,9 @@ cdef class RevisionFinder:
         cdef int rc = eras_load(&t, &reader.store.ops, reader.txn)
         if rc != REC_OK:
             return code_of(rc)
-        for era in range(t.count if time_ms > 0 else 0):
+        if time_ms <= 0:
+            return CODE_TIME_TOO_OLD
+        for era in range(t.count):
             if covers(&t, era, time_ms) and not is_compacted(&t, era, reader.heads.compacted):
                 if found != ERAS_MAX or t.eras[era].first == 0:
                     return CODE_TIME_AMBIGUOUS
@@ -183,10 +186,11 @@ cdef class RevisionFinder:
         if found == ERAS_MAX:
             return CODE_TIME_TOO_OLD
         cdef int64_t first = t.eras[found].first
+        cdef uint64_t last = reader.heads.revision
+        if found + 1 < t.count:
+            last = t.eras[found + 1].first - 1
         revision[0] = 0
-        rc = self.search(
-            reader, time_ms, max(first, reader.heads.compacted),
-            t.eras[found + 1].first - 1 if found + 1 < t.count else reader.heads.revision, revision)
+        rc = self.search(reader, time_ms, max(first, reader.heads.compacted), last, revision)
         if rc == REC_NONE and revision[0] == first == reader.heads.compacted:
             return CODE_OK      # it has no record, but the era has its time
         return code_of(rc)

@@ -133,7 +133,8 @@ cdef int choose(Sorter *s) noexcept nogil:
         insertion_sort(s, a, b)
         return next_span(s)
     if s.span.bad_left == 0:
-        s.i, s.j = (n + 1) // 2, n
+        s.i = (n + 1) // 2
+        s.j = n
         return HEAP
     if not s.span.balanced:
         scatter(s, a, n)
@@ -144,7 +145,8 @@ cdef int choose(Sorter *s) noexcept nogil:
             swp(s, a + k, b - 1 - k)
         s.pivot = b - 1 - (s.pivot - a)
     if s.span.balanced and not s.span.moved and s.exchanges in (0, EXCHANGES_MAX):
-        s.i, s.repairs = a + 1, 0
+        s.i = a + 1
+        s.repairs = 0
         return FIND_PAIR
     return start_split(s)
 
@@ -198,7 +200,8 @@ cdef int start_split(Sorter *s) noexcept nogil:
     """Moves the pivot to the front. During the split, [i, j) is undecided."""
     s.splits_equals = s.span.a > 0 and not lt(s, s.span.a - 1, s.pivot)
     swp(s, s.span.a, s.pivot)
-    s.i, s.j = s.span.a + 1, s.span.b
+    s.i = s.span.a + 1
+    s.j = s.span.b
     if not s.splits_equals:
         s.span.moved = False
     return SPLIT_LEFT
@@ -236,10 +239,13 @@ cdef int end_split(Sorter *s) noexcept nogil:
     swp(s, middle, a)
     larger.balanced = min(middle - a, b - middle) >= (b - a) // 8
     if middle - a < b - middle:
-        s.span.b, larger.a = middle, middle + 1
+        s.span.b = middle
+        larger.a = middle + 1
     else:
-        larger.b, s.span.a = middle, middle + 1
-    s.span.balanced, s.span.moved = True, False
+        larger.b = middle
+        s.span.a = middle + 1
+    s.span.balanced = True
+    s.span.moved = False
     kv_put_bytes(&s.later, &larger, sizeof(SortSpan))
     return CHOOSE
 
@@ -263,7 +269,9 @@ cdef inline int advance(Sorter *s) noexcept nogil:
 cdef bint go_sort(Sorter *s, void *ctx, size_t n, less_fn less, swap_fn swap,
                   uint64_t until) noexcept nogil:
     cdef int _
-    s.ctx, s.less, s.swap = ctx, less, swap
+    s.ctx = ctx
+    s.less = less
+    s.swap = swap
     if s.phase == NEW:
         s.span = SortSpan(0, n, bit_length(n), True, False)
         s.phase = CHOOSE

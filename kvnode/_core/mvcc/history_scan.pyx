@@ -66,7 +66,8 @@ cdef class HistoryScan:
         """
         assert reader.txn != NULL, "refresh the reader first"
         if self.revision <= reader.heads.compacted:
-            self.revision, self.next_sub = reader.heads.compacted + 1, 0
+            self.revision = reader.heads.compacted + 1
+            self.next_sub = 0
         cdef const kv_store *ops = &reader.store.ops
         cdef uint8_t space[REC_KEY_BYTES]
         cdef Scan scan = scan_open(ops, reader.txn, TREE_REVS,
@@ -81,7 +82,9 @@ cdef class HistoryScan:
                 continue
             if not self.revision <= main <= reader.heads.revision:      # a damaged key
                 continue
-            self.revision, self.next_sub, has_moved = main, sub + 1, True
+            self.revision = main
+            self.next_sub = sub + 1
+            has_moved = True
             if decode_record(scan.value, main, sub, &rec) == REC_OK:
                 found += history_bytes(ops, reader.txn, &rec)
             if found >= bytes_max or chunks >= SLICE_CHUNKS_MAX:

@@ -68,6 +68,8 @@ cdef enum:
     ENTRY_BYTES_MAX = 49
 
     LINK_TAG = ENTRY_TOMBSTONE | ENTRY_LEASE      # no entry has both
+    LINK_KEYS_AT = 13                             # offsets in a link
+    LINK_CRC_AT = 21
     LINK_BYTES = 25
     REVISION_BYTES = 12
     NODE_BYTES = 16
@@ -181,8 +183,10 @@ cdef int link_decode(kv_slice value, uint32_t level, Link *link) noexcept nogil:
     """Decodes a link that is stored at `level`."""
     link.node.level = level + 1
     memcpy(link.node.revision, value.p + 1, REVISION_BYTES)
-    link.keys = kv_load_u64(value.p + 13)
-    return REC_OK if kv_load_u32(value.p + 21) == kv_crc32c(0, value.p, 21) else REC_CORRUPT
+    link.keys = kv_load_u64(value.p + LINK_KEYS_AT)
+    if kv_load_u32(value.p + LINK_CRC_AT) != kv_crc32c(0, value.p, LINK_CRC_AT):
+        return REC_CORRUPT
+    return REC_OK
 
 
 cdef int link_write(const kv_store *ops, void *txn, const Place *place,
@@ -193,8 +197,8 @@ cdef int link_write(const kv_store *ops, void *txn, const Place *place,
         return ops.delete(txn, place.tree, place.name)
     value[0] = LINK_TAG
     memcpy(&value[1], link.node.revision, REVISION_BYTES)
-    kv_store_u64(&value[13], link.keys)
-    kv_store_u32(&value[21], kv_crc32c(0, value, 21))
+    kv_store_u64(&value[LINK_KEYS_AT], link.keys)
+    kv_store_u32(&value[LINK_CRC_AT], kv_crc32c(0, value, LINK_CRC_AT))
     return ops.put(txn, place.tree, place.name, kv_slice(&value[0], LINK_BYTES))
 
 
@@ -343,7 +347,7 @@ cdef size_t meta_kv_bytes(size_t key_n, const Meta *m) noexcept nogil:
     return kv_size(&kv)
 
 
-cdef bint follow(const Meta *old, bint tombstone, Meta *new) except -1 nogil:
+cdef bint make_successor(const Meta *old, bint tombstone, Meta *new) except -1 nogil:
     """Turns *new from a first version into the successor of *old. False: nothing to delete."""
     if old.mod_main > new.mod_main or (old.mod_main == new.mod_main
                                        and old.mod_sub >= new.mod_sub):
@@ -367,7 +371,7 @@ cdef bint index_upsert(const kv_store *ops, void *txn, const KeyValue *kv, uint3
     if kv.key.n == 0 and tombstone:
         return False
     exists(index_get(ops, txn, kv.key, old))
-    if not follow(old, tombstone, new):
+    if not make_successor(old, tombstone, new):
         return False
     must(index_write(ops, txn, kv.key, new))
     return True

@@ -22,7 +22,8 @@ ctypedef struct RangeItem:
     uint32_t sub
     uint32_t lead_n           # SORT_BY_VALUE: the value's length up to 16, 17 = longer
     int64_t number            # what the sort compares: version, create or mod revision
-    # first 16 bytes of the value, big-endian, zero-padded; other targets: [0] is Seen's kv_bytes
+    # SORT_BY_VALUE: the first 16 bytes of the value, big-endian and padded with zeros.
+    # Other targets: lead[0] is the size of the KeyValue message, or 0 if that is unknown.
     uint64_t lead[2]
 
 # A Range in progress. The request's slices must remain valid until range_free.
@@ -81,8 +82,9 @@ cdef int range_init(RangeState *st, const RangeReq *req, int64_t current, int64_
 cdef int range_step(RangeState *st, const kv_store *ops, void *txn, int64_t floor,
                     uint64_t work_max, size_t bytes_max, kv_buf *out) noexcept nogil
 cdef void range_free(RangeState *st) noexcept nogil
-# Save and restore the position. The caller frees saved.at. Sorted items are kept, so one from
-# before the sort leads to the first item. Both start a message, which has no stamps yet.
+# These save and restore the position. The caller frees saved.at. A sort is never repeated: going
+# back to a position before the sort leads to the first sorted item. Both functions start a new
+# message, so they forget which stamps were sent.
 cdef int range_save(RangeState *st, RangePosition *saved) noexcept nogil
 cdef int range_back(RangeState *st, const RangePosition *saved) noexcept nogil
 
@@ -121,7 +123,7 @@ cdef class RangeReader:
     cdef int refresh_c(self) noexcept nogil
     cdef void close_c(self) noexcept nogil
 
-# Executes a request of KIND_RANGE on the reader's snapshot, sets h.revision, and returns CODE_*.
+# Executes a KIND_RANGE on the reader's snapshot, sets h.revision, and returns CODE_*.
 # The response is appended to `out` only for CODE_OK.
 cdef int reader_serve(RangeReader reader, int kind, const uint8_t *body, size_t n,
                       RespHeader *h, kv_buf *out) noexcept nogil

@@ -92,7 +92,7 @@ ctypedef struct Seen:
 
 # --- the request's meaning ----------------------------------------------------------------------
 
-cdef inline bint passes(const RangeReq *r, const Seen *s) noexcept nogil:
+cdef inline bint passes_filters(const RangeReq *r, const Seen *s) noexcept nogil:
     cdef int64_t mod = <int64_t>s.main
     return not ((r.max_mod_revision != 0 and mod > r.max_mod_revision)
                 or (r.min_mod_revision != 0 and mod < r.min_mod_revision)
@@ -139,13 +139,13 @@ cdef int read_fields(const kv_store *ops, void *txn, Seen *seen, kv_slice *key) 
         return required(rc)
     cdef kv_rd r = kv_rd(key.p + key.n, rec.kv.p + rec.kv.n, False)
     seen.create = optional_field(&r, 0x10)
-    optional_field(&r, 0x18)              # mod_revision
+    optional_field(&r, 0x18)
     seen.version = optional_field(&r, 0x20)
     return REC_CORRUPT if r.bad else REC_OK
 
 
-cdef int see(const kv_store *ops, void *txn, kv_slice key, const Meta *meta, uint64_t at,
-             uint64_t floor, bint fields, Seen *seen, uint32_t *steps) noexcept nogil:
+cdef int find_version(const kv_store *ops, void *txn, kv_slice key, const Meta *meta, uint64_t at,
+                      uint64_t floor, bint fields, Seen *seen, uint32_t *steps) noexcept nogil:
     """Finds the key's version at `at`. Its create and version are valid only with `fields`."""
     if meta.mod_main <= at:
         if meta.flags & META_TOMBSTONE:
@@ -163,7 +163,7 @@ cdef void add_bare(kv_buf *out, kv_slice key, const Seen *s) noexcept nogil:
     cdef size_t n = kv_size(&kv)
     cdef uint8_t *d = kv_buf_grow(out, 1 + kv_varint_size(n) + n)
     if d != NULL:
-        d[0] = 0x12                       # RangeResponse.kvs
+        d[0] = 0x12
         kv_write(kv_varint_write(d + 1, n), &kv)
 
 
@@ -355,7 +355,8 @@ cdef int choose_span(RangeState *st, const IndexIter *it) noexcept nogil:
             return REC_OK
         st.span_sought = True
     elif st.unseen < UNSEEN_MIN or st.unseen & (st.unseen - 1):
-        return REC_OK                     # only powers of two, so that failed tries cost little
+        # Try only when `unseen` is a power of two, so that failed tries cost little.
+        return REC_OK
     else:
         st.unseen += 1
     return span_choose(&st.span, it.ops, it.txn, it.key, st.req.range_end, st.revision,
@@ -393,7 +394,8 @@ cdef int scan(RangeState *st, const kv_store *ops, void *txn, uint64_t floor, ui
     cdef IndexIter it
     cdef Seen seen
     cdef size_t base = out.n
-    cdef bint advanced = False            # even if finding the first key takes the whole slice
+    # Each slice handles at least one key, even if finding that key uses up its budget.
+    cdef bint advanced = False
     cdef uint32_t steps = 0
     cdef bint filters = has_filters(req) and st.phase != PHASE_COUNT
     cdef bint fields = (filters or st.keys_mode == KEYS_BARE
@@ -415,7 +417,7 @@ cdef int scan(RangeState *st, const kv_store *ops, void *txn, uint64_t floor, ui
         if rc != REC_OK:
             break
         advanced = True
-        rc = see(ops, txn, it.key, &it.meta, <uint64_t>st.revision, floor, fields, &seen, &steps)
+        rc = find_version(ops, txn, it.key, &it.meta, <uint64_t>st.revision, floor, fields, &seen, &steps)
         if rc == REC_NONE:
             st.unseen += 1
             rc = REC_OK
@@ -423,7 +425,7 @@ cdef int scan(RangeState *st, const kv_store *ops, void *txn, uint64_t floor, ui
         if rc != REC_OK:
             break
         st.count += 1
-        if st.phase == PHASE_COUNT or (filters and not passes(req, &seen)):
+        if st.phase == PHASE_COUNT or (filters and not passes_filters(req, &seen)):
             continue
         if st.phase == PHASE_COLLECT:
             if not st.take or <int64_t>st.items_n < st.take:
@@ -457,9 +459,9 @@ ctypedef struct SortCtx:
 
 cdef inline void swap_items(void *ctx, size_t i, size_t j) noexcept nogil:
     cdef RangeItem *items = (<SortCtx *>ctx).st.items
-    cdef RangeItem t = items[i]
+    cdef RangeItem first = items[i]
     items[i] = items[j]
-    items[j] = t
+    items[j] = first
 
 
 cdef bint number_less(void *ctx, size_t i, size_t j) noexcept nogil:
@@ -608,8 +610,8 @@ cdef int range_one(const kv_store *ops, void *txn, const RangeReq *req, int64_t 
     cdef Seen seen
     cdef uint32_t steps = 0
     cdef int rc = (index_get(ops, txn, req.key, &meta)
-                   or see(ops, txn, req.key, &meta, at, floor, True, &seen, &steps))
-    if rc == REC_OK and not req.count_only and passes(req, &seen):
+                   or find_version(ops, txn, req.key, &meta, at, floor, fields=True, seen=&seen, steps=&steps))
+    if rc == REC_OK and not req.count_only and passes_filters(req, &seen):
         rc = emit(ops, txn, req, req.key, &seen, req.stamps, scratch, out)
     if rc != REC_OK and rc != REC_NONE:
         return rc
@@ -633,7 +635,7 @@ cdef int range_execute(const kv_store *ops, void *txn, const RangeReq *req, int6
         return REC_OK
     st.scratch = buf[0]
     st.gaps = gaps
-    rc = range_step(&st, ops, txn, floor, 0, 0, out)
+    rc = range_step(&st, ops, txn, floor, work_max=0, bytes_max=0, out=out)
     buf[0] = st.scratch
     kv_buf_init(&st.scratch)
     range_free(&st)
@@ -659,12 +661,15 @@ cdef int read_heads(const kv_store *ops, void *txn, Heads *heads) noexcept nogil
     cdef uint64_t[2] rev = [1, 2]
     cdef uint64_t[4] compact = [0, 0, 0, 0]
     cdef uint64_t[2] applied = [0, 0]
-    cdef int rc = (read_numbers(ops, txn, "rev", rev, 1, 2)
-                   or read_numbers(ops, txn, "compact", compact, 4, 4)
-                   or read_numbers(ops, txn, "applied", applied, 2, 2))
+    cdef int rc = (read_numbers(ops, txn, "rev", rev, n_min=1, n_max=2)
+                   or read_numbers(ops, txn, "compact", compact, n_min=4, n_max=4)
+                   or read_numbers(ops, txn, "applied", applied, n_min=2, n_max=2))
     cdef bint pass_ended = compact[2] == <uint64_t>1 << AT_LIMIT_BIT
+    cdef uint64_t freed_wholly = compact[1]       # the revision at freeing's cursor
+    if freed_wholly and not pass_ended:
+        freed_wholly -= 1
     heads[0] = Heads(revision=rev[0], compacted=compact[0], freed=compact[3],
-                     freed_wholly=compact[1] if pass_ended or not compact[1] else compact[1] - 1,
+                     freed_wholly=freed_wholly,
                      applied_index=applied[0], applied_term=applied[1], auth_epoch=rev[1])
     return rc
 

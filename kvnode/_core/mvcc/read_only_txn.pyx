@@ -15,7 +15,7 @@ from libc.string cimport memset
 from kvnode._core.bytes.buf cimport (
     kv_arena_alloc, kv_arena_free, kv_buf_free, kv_put_u8, kv_put_varint, kv_varint_size,
 )
-from kvnode._core.bytes.protobuf_fields cimport int_field_size
+from kvnode._core.bytes.protobuf_fields cimport WIRE_DELIMITED, int_field_size
 from kvnode._core.codec.kv_messages cimport (
     OP_RANGE, OP_TXN, decode_txn, header_size, put_header, range_finish, txn_begin,
 )
@@ -140,8 +140,7 @@ cdef int choose_branch(ReadOnlyTxn *t, bint succeeded) noexcept nogil:
 cdef int decide(ReadOnlyTxn *t, RangeReader reader, uint64_t work_max) noexcept nogil:
     """Works on the next compare, and chooses a branch once the result is known."""
     cdef const TxnReq *r = t.part.op.body.txn_req
-    cdef CompareView view = CompareView(&reader.store.ops, reader.txn, t.head.revision,
-                                        reader.heads.freed, 0, &reader.scratch, NULL)
+    cdef CompareView view = CompareView(ops=&reader.store.ops, txn=reader.txn, revision=t.head.revision, floor=reader.heads.freed, uncounted=0, scratch=&reader.scratch, gaps=NULL)
     if t.compares_done == r.compare_n:
         return choose_branch(t, True)
     if view.floor > view.revision:
@@ -173,9 +172,9 @@ cdef void open_part(ReadOnlyTxn *t, kv_buf *out) noexcept nogil:
     """Appends what precedes the keys or the operations of the current part."""
     cdef RespHeader head = header_of(t, t.part)
     if t.part.parent != NULL:
-        kv_put_u8(out, 0x1A)                     # TxnResponse.responses
+        kv_put_u8(out, 0x1A)
         kv_put_varint(out, field_size(t.part.size))
-        kv_put_u8(out, t.part.op.kind << 3 | 2)
+        kv_put_u8(out, t.part.op.kind << 3 | WIRE_DELIMITED)
         kv_put_varint(out, t.part.size)
     if t.part.op.kind == OP_TXN:
         txn_begin(out, &head, t.part.succeeded)

@@ -125,7 +125,7 @@ cdef int append_record(const kv_store *ops, void *txn, uint64_t main, uint32_t s
         return REC_FAILED
     fill_head(d, flags, depth, prev_main, prev_sub, <uint32_t>n, stamp)
     kv_write(d + REC_HEAD_BYTES, kv)
-    crc[0] = kv_crc32c(0, d + 4, REC_HEAD_BYTES - 4 + n)
+    crc[0] = kv_crc32c(0, d + CRC_BYTES, REC_HEAD_BYTES - CRC_BYTES + n)
     kv_store_u32(d, crc[0])
     return REC_OK
 
@@ -173,7 +173,7 @@ cdef int append_chunked(const kv_store *ops, void *txn, uint64_t main, uint32_t 
         if chunk == 0:
             fill_head(d, flags, depth, prev_main, prev_sub, <uint32_t>n, stamp)
         take_bytes(d + head, parts, size)
-        crc[0] = kv_crc32c(crc[0], d + 4, head - 4 + size)
+        crc[0] = kv_crc32c(crc[0], d + CRC_BYTES, head - CRC_BYTES + size)
         kv_store_u32(d, crc[0])
         n -= size
         chunk += 1
@@ -196,7 +196,7 @@ cdef int decode_record_key(kv_slice key, uint64_t *main, uint32_t *sub,
 
 cdef int decode_record(kv_slice value, uint64_t main, uint32_t sub, Record *rec) noexcept nogil:
     cdef const uint8_t *p = value.p
-    if value.n < REC_HEAD_BYTES or kv_crc32c(0, p + 4, value.n - 4) != kv_load_u32(p):
+    if value.n < REC_HEAD_BYTES or kv_crc32c(0, p + CRC_BYTES, value.n - CRC_BYTES) != kv_load_u32(p):
         return REC_CORRUPT
     cdef size_t part = value.n - REC_HEAD_BYTES
     rec[0] = Record(
@@ -236,12 +236,12 @@ cdef int finish_record(const kv_store *ops, void *txn, Record *rec, kv_buf *buf)
         st = ops.get(txn, TREE_REVS, record_key(space, rec.main, rec.sub, chunk), &value)
         if st != ST_OK:
             return required(st)
-        if value.n != want + 4:
+        if value.n != want + CRC_BYTES:
             return REC_CORRUPT
-        sum = kv_crc32c(sum, value.p + 4, want)
+        sum = kv_crc32c(sum, value.p + CRC_BYTES, want)
         if sum != kv_load_u32(value.p):
             return REC_CORRUPT
-        kv_put_bytes(buf, value.p + 4, want)
+        kv_put_bytes(buf, value.p + CRC_BYTES, want)
         chunk += 1
     if buf.err:
         return REC_NOMEM

@@ -43,7 +43,8 @@ cdef int revisions_add(Revisions *r, uint64_t revision, bint *is_new) noexcept n
     cdef RevisionBlock *block = find_slot(r, revision // 64)
     cdef uint64_t bit = <uint64_t>1 << revision % 64
     is_new[0] = block.bits & bit == 0
-    r.used += block.bits == 0
+    if block.bits == 0:
+        r.used += 1
     block[0] = RevisionBlock(revision // 64, block.bits | bit)
     return REC_OK
 

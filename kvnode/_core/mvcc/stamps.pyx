@@ -49,6 +49,13 @@ cdef enum:
     ORDINAL_MAX = (1 << KIND_SHIFT) - 1
     BY_USER_NUMBER = 255      # the kind of a recent author whose name is a user's number
 
+# The first byte of a key.
+cdef uint8_t NAME_OF_NUMBER = c"a"
+cdef uint8_t LAST_ORDINAL = c"c"
+cdef uint8_t NUMBER_OF_NAME = c"n"
+cdef uint8_t MESSAGE = c"m"
+cdef uint8_t RECORD_COUNT = c"r"
+
 assert MESSAGE_BYTES_MAX <= VALUE_BYTES_MAX
 cdef uint32_t authors_max = AUTHORS_MAX
 cdef kv_slice OTHER_CERTIFICATE = kv_slice(<const uint8_t *>b"\2other", 6)
@@ -121,7 +128,7 @@ cdef int get_number(const kv_store *ops, void *txn, kv_slice key, uint32_t *numb
 
 cdef int store_author(const kv_store *ops, void *txn, int32_t kind, kv_slice name,
                       uint32_t *number) noexcept nogil:
-    """number_author without the recent authors."""
+    """Like number_author, but does not use the cache of recent authors."""
     cdef uint8_t space[ST_KEY_MAX]
     cdef uint8_t other[5]
     cdef uint32_t last
@@ -131,8 +138,8 @@ cdef int store_author(const kv_store *ops, void *txn, int32_t kind, kv_slice nam
     if name.n == 0:
         number[0] = kind << KIND_SHIFT
         return REC_OK
-    cdef kv_slice key = name_key(space, c"n", kind, name)
-    cdef kv_slice count_key = name_key(other, c"c", kind, kv_slice(NULL, 0))
+    cdef kv_slice key = name_key(space, NUMBER_OF_NAME, kind, name)
+    cdef kv_slice count_key = name_key(other, LAST_ORDINAL, kind, kv_slice(NULL, 0))
     cdef int rc = get_number(ops, txn, key, number)
     if rc != REC_OK or number[0]:
         return rc
@@ -143,7 +150,7 @@ cdef int store_author(const kv_store *ops, void *txn, int32_t kind, kv_slice nam
     number[0] |= last + 1
     # `name` may point into the store, so its copy in the key is used from here on.
     return (put_number(ops, txn, count_key, last + 1) or put_number(ops, txn, key, number[0])
-            or put_entry(ops, txn, number_key(other, c"a", number[0]), kv_slice(key.p + 2, name.n)))
+            or put_entry(ops, txn, number_key(other, NAME_OF_NUMBER, number[0]), kv_slice(key.p + 2, name.n)))
 
 
 cdef inline RecentAuthor *recent_slot(Authors *a, kv_slice name) noexcept nogil:
@@ -180,7 +187,7 @@ cdef int number_author(Authors *a, const kv_store *ops, void *txn, int32_t kind,
 cdef int number_user(Authors *a, const kv_store *ops, void *txn, uint32_t user,
                      uint32_t *number) noexcept nogil:
     cdef uint8_t space[5]
-    cdef kv_slice record, key = number_key(space, c"n", user)
+    cdef kv_slice record, key = number_key(space, c"n", user)      # NUMBER of auth/records
     cdef RecentAuthor *slot = recent_slot(a, key)
     if recall(slot, BY_USER_NUMBER, key, number):       # a user's number is never reused
         return REC_OK
@@ -202,7 +209,7 @@ cdef int replace_new_author(const kv_store *ops, void *txn, kv_slice *author) no
     cdef kv_slice name = kv_slice(author.p + 1, author.n - 1)
     if kind not in (AUTHOR_ADDRESS, AUTHOR_CERTIFICATE) or not is_author(kind, name):
         return REC_OK
-    cdef int rc = get_number(ops, txn, name_key(space, c"n", kind, name), &number)
+    cdef int rc = get_number(ops, txn, name_key(space, NUMBER_OF_NAME, kind, name), &number)
     if number == 0:
         author[0] = OTHER_ADDRESS if kind == AUTHOR_ADDRESS else OTHER_CERTIFICATE
     return rc
@@ -214,21 +221,21 @@ cdef int hold_message(const kv_store *ops, void *txn, uint64_t revision, kv_slic
                       uint32_t records) noexcept nogil:
     cdef uint8_t space[9]
     cdef uint32_t held
-    cdef int rc = get_number(ops, txn, revision_key(space, c"r", revision), &held)
+    cdef int rc = get_number(ops, txn, revision_key(space, RECORD_COUNT, revision), &held)
     if rc == REC_OK and held == 0:
-        rc = put_entry(ops, txn, revision_key(space, c"m", revision), message)
-    return rc or put_number(ops, txn, revision_key(space, c"r", revision), held + records)
+        rc = put_entry(ops, txn, revision_key(space, MESSAGE, revision), message)
+    return rc or put_number(ops, txn, revision_key(space, RECORD_COUNT, revision), held + records)
 
 
 cdef int release_message(const kv_store *ops, void *txn, uint64_t revision) noexcept nogil:
     cdef uint8_t space[9]
     cdef uint32_t held
-    cdef kv_slice key = revision_key(space, c"r", revision)
+    cdef kv_slice key = revision_key(space, RECORD_COUNT, revision)
     cdef int rc = get_number(ops, txn, key, &held)
     if rc != REC_OK or held > 1:
         return rc or put_number(ops, txn, key, held - 1)
     return required(ops.delete(txn, TREE_STAMPS, key)
-                    or ops.delete(txn, TREE_STAMPS, revision_key(space, c"m", revision)))
+                    or ops.delete(txn, TREE_STAMPS, revision_key(space, MESSAGE, revision)))
 
 
 # --- reading --------------------------------------------------------------------------------------
@@ -240,11 +247,11 @@ cdef int read_stamp(const kv_store *ops, void *txn, uint64_t revision, const Sta
     out[0] = StampMessage(stamp.time_ms, kv_slice(NULL, 0), stamp.author >> KIND_SHIFT,
                           kv_slice(NULL, 0))
     if stamp.author & ORDINAL_MAX:
-        rc = get_entry(ops, txn, number_key(space, c"a", stamp.author), &out.author)
+        rc = get_entry(ops, txn, number_key(space, NAME_OF_NUMBER, stamp.author), &out.author)
     elif out.kind != AUTHOR_UNKNOWN and out.kind != AUTHOR_EXPIRY:
         out.author = kv_slice(<const uint8_t *>b"other", 5)
     if rc == REC_OK and stamp.has_message:
-        rc = get_entry(ops, txn, revision_key(space, c"m", revision), &out.message)
+        rc = get_entry(ops, txn, revision_key(space, MESSAGE, revision), &out.message)
     return required(rc)
 
 
@@ -267,11 +274,11 @@ cdef int check_stamp_entry(const kv_store *ops, void *txn, kv_slice key,
     cdef uint8_t end[REC_KEY_BYTES]
     cdef uint32_t held
     cdef int rc = open_entry(key, value, &value)
-    if rc != REC_OK or key.n != 9 or key.p[0] != c"m":
+    if rc != REC_OK or key.n != 9 or key.p[0] != MESSAGE:
         return rc
     cdef uint64_t revision = kv_load_be64(key.p + 1)
     cdef Scan scan = scan_range(ops, txn, TREE_REVS, record_key(start, revision, 0, 0),
                                 record_key(end, revision + 1, 0, 0))
     cdef bint has_record = scan_next(&scan)
-    rc = scan_close(&scan) or get_number(ops, txn, revision_key(space, c"r", revision), &held)
+    rc = scan_close(&scan) or get_number(ops, txn, revision_key(space, RECORD_COUNT, revision), &held)
     return rc or (REC_OK if has_record and held else REC_CORRUPT)

@@ -43,8 +43,8 @@ cdef bint ops_have_put(const Op *ops, size_t n) noexcept nogil:
     cdef size_t i
     for i in range(n):
         if ops[i].kind == OP_PUT or (ops[i].kind == OP_TXN and txn_has_put(ops[i].body.txn_req)):
-            return 1
-    return 0
+            return True
+    return False
 
 
 cdef bint txn_has_put(const TxnReq *r) noexcept nogil:
@@ -74,13 +74,13 @@ cdef bint deleted_before(const TxnRun *t, kv_slice key) noexcept nogil:
         d = (<const DeleteReq **>t.deletes.p)[i]
         if d.range_end.n == 0:
             if kv_slice_cmp(key, d.key) == 0:
-                return 1
+                return True
         elif kv_slice_cmp(key, d.key) >= 0:
             if d.range_end.n == 1 and d.range_end.p[0] == 0:
-                return 1
+                return True
             if kv_slice_cmp(key, d.range_end) < 0:
-                return 1
-    return 0
+                return True
+    return False
 
 
 cdef int prepare_put(TxnRun *t, const PutReq *r) except -1 nogil:
@@ -125,21 +125,20 @@ cdef int prepare_delete(TxnRun *t, const DeleteReq *r) except -1 nogil:
 cdef int decide(TxnRun *t, const TxnReq *r, bint *taken) except -1 nogil:
     """Sets *taken to whether all compares hold. Returns CODE_*."""
     cdef Writer *w = t.w
-    cdef CompareView view = CompareView(w.ops, w.txn, w.revision, 0, w.compacted, &w.value,
-                                        writer_gaps(w))
-    cdef CompareRun run
+    cdef CompareView view = CompareView(ops=w.ops, txn=w.txn, revision=w.revision, floor=0, uncounted=w.compacted, scratch=&w.value, gaps=writer_gaps(w))
+    cdef CompareRun compare
     cdef size_t i = 0
     cdef int rc, code = charge(t, COST_LOOKUP)
-    memset(&run, 0, sizeof(CompareRun))
+    memset(&compare, 0, sizeof(CompareRun))
     taken[0] = True
     while code == CODE_OK and taken[0] and i < r.compare_n:
-        rc = compare_step(&run, &view, &r.compare[i], scan_limit(t.budget))
-        if rc == RANGE_MORE:      # the charge refuses it
-            kv_buf_free(&run.at)
+        rc = compare_step(&compare, &view, &r.compare[i], scan_limit(t.budget))
+        if rc == RANGE_MORE:      # it needs too much work, so `charge` refuses it below
+            kv_buf_free(&compare.at)
         else:
             must(rc)
-        code = charge(t, start_cost(r.compare[i].range_end) + run.work)
-        taken[0] = run.holds
+        code = charge(t, start_cost(r.compare[i].range_end) + compare.work)
+        taken[0] = compare.holds
         i += 1
     return code
 

@@ -110,7 +110,7 @@ cdef void writer_scan(Writer *w, IndexIter *it, kv_slice start, kv_slice end) no
 
 
 cdef int read_entry(Writer *w, const Meta *meta, kv_slice *message) except -1 nogil:
-    """Reads the KeyValue message of a live key. It points into the store, or w.value if chunked."""
+    """Reads a live key's KeyValue. It points into the store, or into w.value if chunked."""
     cdef Record rec
     must(read_record(w.ops, w.txn, meta.mod_main, meta.mod_sub, &rec, &w.value))
     if rec.flags & REC_TOMBSTONE or not meta_live(meta):
@@ -176,7 +176,7 @@ cdef bint write_key(Writer *w, KeyValue *kv, bint tombstone, Meta *old) except -
         gaps_remove(&w.gaps, kv.key)
     if tombstone or not meta_live(old):
         counter_add(&w.counter, w.txn, kv.key, Position(kv.mod_revision, w.sub),
-                    Tally(-1 if tombstone else 1, old.mod_main == 0))
+                    Tally(-1 if tombstone else 1, 1 if old.mod_main == 0 else 0))
     if old.lease:
         must(lease_detach(w.ops, w.txn, old.lease, old.mod_main, old.mod_sub))
     if kv.lease:
@@ -214,7 +214,7 @@ cdef int keep_old(Writer *w, const PutReq *r, KeyValue *kv) except -1 nogil:
 
 
 cdef int write_put(Writer *w, const PutReq *r, RespHeader *h, kv_buf *out) except -1 nogil:
-    cdef KeyValue kv = KeyValue(r.key, 0, w.revision + 1, 0, r.value, r.lease)
+    cdef KeyValue kv = KeyValue(key=r.key, create_revision=0, mod_revision=w.revision + 1, version=0, value=r.value, lease=r.lease)
     cdef kv_slice prev = kv_slice(NULL, 0)
     cdef Meta old
     if r.ignore_value or r.ignore_lease:
@@ -231,9 +231,10 @@ cdef int write_put(Writer *w, const PutReq *r, RespHeader *h, kv_buf *out) excep
 
 cdef bint delete_key(Writer *w, kv_slice key, Meta *old) except -1 nogil:
     """Writes a tombstone if the key is live, and returns whether it was."""
-    cdef KeyValue kv = KeyValue(key, 0, w.revision + 1, 0, kv_slice(NULL, 0), 0)
+    cdef KeyValue kv = KeyValue(key=key, create_revision=0, mod_revision=w.revision + 1, version=0, value=kv_slice(NULL, 0), lease=0)
     cdef bint deleted = write_key(w, &kv, True, old)
-    w.deletes += deleted
+    if deleted:
+        w.deletes += 1
     return deleted
 
 
@@ -263,7 +264,7 @@ cdef int64_t write_delete(Writer *w, const DeleteReq *r, RespHeader *h,
     cdef IndexIter it
     cdef Meta old
     if r.range_end.n == 0:
-        deleted = delete_key(w, r.key, &old)
+        deleted = 1 if delete_key(w, r.key, &old) else 0
         if deleted and with_prev:
             add_prev(w, &old)
     else:

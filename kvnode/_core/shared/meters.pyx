@@ -82,7 +82,9 @@ cdef class Metric:
     """A metric whose values are computed for each scrape. `kind` is its type in Prometheus."""
 
     def __init__(self, str kind, str name, str help):
-        self.kind, self.name, self.help = kind, name, help
+        self.kind = kind
+        self.name = name
+        self.help = help
         TABLE.append(self)
 
 
@@ -98,7 +100,9 @@ cdef class Meter(Metric):
                  double unit, size_t series_count):
         global gauges_end, totals_end
         Metric.__init__(self, kind, name, help)
-        self.labels, self.peer_label, self.unit = tuple(labels), peer_label, unit
+        self.labels = tuple(labels)
+        self.peer_label = peer_label
+        self.unit = unit
         self.width = width
         self.series_count = PEER_SERIES if peer_label else len(self.labels) or series_count
         if isinstance(self, Gauge):

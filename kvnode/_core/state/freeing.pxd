@@ -20,8 +20,8 @@ ctypedef struct Window:
 # Returns whether anything is left to free up to `limit`.
 cdef bint freeing_pending(const Exec *x, const Window *window, uint64_t limit) noexcept nogil
 
-# Examines or deletes about `budget` records in the transaction x.w.txn. The caller stores the
-# position (x.cursor_*, x.freed) and commits. Returns the number deleted, and adds the work to
-# *paid. A whole pass pays the bytes of the records that it examines.
+# Examines or deletes about `budget` records in the writer's transaction. The caller stores the
+# position (executor.cursor_*, executor.freed) and commits. Returns the number deleted, and adds
+# the work to *paid. A whole pass pays the bytes of the records that it examines.
 cdef int64_t free_slice(Exec *x, Window *window, uint64_t limit, uint64_t budget,
                         uint64_t *paid) except -1 nogil

@@ -17,7 +17,7 @@ only in memory, and the cursor passes it once it is empty. A new machine starts 
 so a restart repeats little.
 
 Invariants:
-1. After a slice, reads at revisions >= x.freed find everything. x.freed never exceeds `limit`.
+1. After a slice, reads at revisions >= executor.freed find everything. It never exceeds `limit`.
 2. Freeing changes neither the state hash nor any response at a readable revision.
 3. A pass takes time linear in the number of records, however many versions a key has.
 4. Repeating a slice, after a crash for example, is harmless: missing records are skipped. A record
@@ -54,7 +54,7 @@ ctypedef struct Due:
 
 cdef bint freeing_pending(const Exec *x, const Window *window, uint64_t limit) noexcept nogil:
     if window.due.n or x.freed < limit or x.cursor_main < limit:
-        return 1
+        return True
     return x.cursor_main == limit and x.cursor_sub > 0
 
 
@@ -102,11 +102,16 @@ cdef bint collect(Exec *x, Window *window, uint64_t budget, uint64_t *paid) exce
             size = RECORD_BYTES + (0 if rec.flags & REC_TOMBSTONE else rec.kv_bytes)
             obsolete = rec.flags & REC_TOMBSTONE != 0 and main < limit
             # Every step pays a share, so that writes never wait for many slices in a row.
-            share = (size - size // SCAN_PART) // (1 + obsolete)
-            paid[0] += size - share * ((rec.prev_main != 0) + obsolete)
+            # The scan pays its part now, and the deletions divide the rest between them.
+            share = size - size // SCAN_PART
+            if obsolete:
+                share //= 2
+            paid[0] += size
             if rec.prev_main:
+                paid[0] -= share
                 push_due(&window.due, Due(rec.prev_main, rec.prev_sub, share))
             if obsolete:
+                paid[0] -= share
                 push_due(&window.due, Due(main, sub, share))
             # A freed tombstone may be the prev of a newer record, so reads must not reach it.
             x.freed = max(x.freed, main + 1 if obsolete else main)

@@ -22,13 +22,14 @@ ctypedef struct HashSample:
     uint64_t index
     uint64_t hash
 
+# The part of a Machine that is used without the GIL.
 ctypedef struct Loop:
     Exec x
     uint64_t applied_index
     uint64_t applied_term
     uint8_t format            # the newest entry format that it can apply
     uint64_t saved_stored     # the value of "stored" in TREE_META
-    bint responding            # whether to encode results and update metrics
+    bint responding           # whether to encode results and update metrics
     kv_slice members          # the member table to store with the entries; empty if unchanged
     void *audited             # Machine.audited
     void *store               # Machine.store

@@ -54,13 +54,13 @@ from kvnode._core.auth.grants cimport grants_need, grants_on, grants_set_epoch
 from kvnode._core.auth.records cimport auth_tree
 from kvnode._core.auth.users cimport EPOCH_FIRST
 from kvnode._core.bytes.buf cimport (
-    kv_buf_clear, kv_buf_free, kv_buf_trim, kv_get_bytes, kv_load_u32, kv_load_u64, kv_put_bytes,
-    kv_rd, kv_rd_init,
+    kv_buf_clear, kv_buf_free, kv_buf_trim, kv_get_bytes, kv_load_u64, kv_put_bytes, kv_rd,
+    kv_rd_init,
 )
 from kvnode._core.bytes.slices cimport bytes_of, slice_of
 from kvnode._core.codec.envelope cimport (
-    ENV_GROUP_BYTES, ENV_ITEM, FLAG_CLIENT_SESSION, STATE_EXECUTED,
-    STATE_REPEATED, Group, Request, env_check_batch, env_code, env_next_group, env_next_request,
+    ENV_GROUP_BYTES, ENV_HEAD_BYTES, ENV_ITEM, FLAG_CLIENT_SESSION, STATE_EXECUTED, STATE_REPEATED,
+    Group, GroupHeader, Request, env_check_batch, env_code, env_next_group, env_next_request,
     env_read_head, env_requests, res_close, res_open, res_open_group, res_refuse_group,
 )
 from kvnode._core.codec.kv_messages cimport RespHeader
@@ -113,11 +113,17 @@ SESSION_LIMITS = (
     limits.OUTCOME_BYTES_PER_USER_MAX, limits.OUTCOME_BYTES_TOTAL_MAX)
 
 cdef enum:
-    ENTRY_HEAD_BYTES = 24
     ENTRY_NORMAL = 0
     ENTRY_CONFIGURATION = 1
     OUT_KEEP = 4 << 20         # larger result buffers are released after use
     OUTS_KEEP = 64
+
+
+cdef packed struct EntryHeader:
+    uint64_t index
+    uint64_t term
+    uint32_t type
+    uint32_t size              # of the data that follows
 
 
 # A flag in the stored cursor sub. The cursor is in the last revision of its pass, whose tombstones
@@ -157,18 +163,19 @@ cdef void reset_outs(Loop *m) noexcept nogil:
 
 cdef int repeat(Loop *m, const Group *g, Session *s, kv_slice outcome, kv_buf *out) except -1 nogil:
     """Answers a group that was executed before from its outcome. Returns CODE_*."""
+    cdef Exec *x = &m.x
     cdef int64_t n = outcome_requests(outcome)
     cdef size_t at
     if n < 0:
         raise_for(REC_CORRUPT)
     if n != g.count:                    # the sequence was reused for different requests
         return CODE_MALFORMED
-    session_touch(&m.x.sessions, s, g.lowest, m.x.index)
+    session_touch(&x.sessions, s, g.lowest, x.index)
     m.repeated += 1
-    fold_event(&m.x.w.hash, EVENT_REPEATED, g.session, g.sequence, s.lowest, NULL, 0)
+    fold_event(&x.w.hash, EVENT_REPEATED, g.session, g.sequence, s.lowest, NULL, 0)
     if out != NULL:
-        at = res_open_group(out, g.slot, g.incarnation, STATE_REPEATED, 0)
-        put_results(m.x.head, outcome, out, at)
+        at = res_open_group(out, g.slot, g.incarnation, STATE_REPEATED, CODE_OK)
+        put_results(x.head, outcome, out, at)
     return CODE_OK
 
 
@@ -184,29 +191,33 @@ cdef inline bint is_audited(int kind) noexcept nogil:
 cdef int execute_audited(Loop *m, const Group *g, const Request *q, uint32_t user, bint internal,
                          kv_buf *out) except -1 with gil:
     """Like `exec_request`. It first looks up the user, whom the request may delete."""
+    cdef Writer *w = &m.x.w
     found = None
     if grants_on(&m.x.grants):
-        found = auth_tree(m.x.w.ops, m.x.w.txn).get(NUMBER + (<object>user).to_bytes(4, "big"))
+        found = auth_tree(w.ops, w.txn).get(NUMBER + (<object>user).to_bytes(4, "big"))
     cdef int code = exec_request(&m.x, q, user, internal, out, &m.outcome)
     if code == CODE_OK:
-        (<list>m.audited).append((m.x.index, q.kind, bytes_of(q.body), g.user, (found or b"")[4:],
-                                  bytes_of(q.author)))
+        user_name = (found or b"")[4:]      # it follows the user's number of tokens
+        (<list>m.audited).append(
+            (m.x.index, q.kind, bytes_of(q.body), g.user, user_name, bytes_of(q.author)))
     return code
 
 
 cdef int execute(Loop *m, const Group *g, kv_buf *out) except -1 nogil:
     """Executes the group's requests in order and leaves its outcome in m.outcome."""
+    cdef Exec *x = &m.x
     cdef bint internal = g.session == 0 or g.user == USER_NODE
     cdef size_t at = 0, open_at = 0, outcome_at
     cdef uint32_t left, user = 0 if g.user == USER_NODE else g.user
+    cdef kv_slice outcome
     cdef Request q
     cdef kv_rd r
     cdef int code
     kv_buf_clear(&m.outcome)
-    m.x.budget.stored_max = g.stored_max
-    m.x.clock_ms = g.time_ms
+    x.budget.stored_max = g.stored_max
+    x.clock_ms = g.time_ms
     if out != NULL:
-        at = res_open_group(out, g.slot, g.incarnation, STATE_EXECUTED, 0)
+        at = res_open_group(out, g.slot, g.incarnation, STATE_EXECUTED, CODE_OK)
     env_requests(g, &r, &left)
     while env_next_request(&r, &left, &q) == ENV_ITEM:
         if out != NULL:
@@ -215,31 +226,35 @@ cdef int execute(Loop *m, const Group *g, kv_buf *out) except -1 nogil:
         if m.responding and is_audited(q.kind):
             code = execute_audited(m, g, &q, user, internal, out)
         else:
-            code = exec_request(&m.x, &q, user, internal, out, &m.outcome)
+            code = exec_request(x, &q, user, internal, out, &m.outcome)
         if m.responding:
             meter_request(q.kind, code)
             if q.kind == KIND_LEASE_GRANT and code == CODE_OK:
-                LEASE_TTL.observe(granted_ttl(&m.x.leases))
+                LEASE_TTL.observe(granted_ttl(&x.leases))
         if out != NULL and too_large(out, open_at):
             out.n = open_at                # respond as to a retry
-            put_results(m.x.head, kv_slice(m.outcome.p + outcome_at, m.outcome.n - outcome_at),
-                        out, at)
+            outcome = kv_slice(m.outcome.p + outcome_at, m.outcome.n - outcome_at)
+            put_results(x.head, outcome, out, at)
         elif out != NULL:
             res_close(out, at, open_at, <uint8_t>code)
 
 
 cdef int execute_once(Loop *m, const Group *g, kv_buf *out) except -1 nogil:
     """Executes a group unless its session has done so before. Returns CODE_* for the group."""
-    cdef Session *s = session_find(&m.x.sessions, g.session)
+    cdef Exec *x = &m.x
+    cdef Writer *w = &x.w
+    cdef Session *s = session_find(&x.sessions, g.session)
     cdef kv_slice outcome
-    if s == NULL and g.flags & FLAG_CLIENT_SESSION:     # it may have ended with its user's login
-        return (grants_need(&m.x.grants, m.x.w.ops, m.x.w.txn, g.user, NEED_USER)
+    if s == NULL and g.flags & FLAG_CLIENT_SESSION:
+        # The session may have ended with its user's login. Then the client is told that instead.
+        return (grants_need(&x.grants, w.ops, w.txn, g.user, NEED_USER)
                 or CODE_OUTCOME_UNKNOWN)
     if s == NULL:
         return CODE_OUTCOME_UNKNOWN
     # A gateway's session carries the requests of many users.
-    if (s.flags & SESSION_CLIENT) != (g.flags & FLAG_CLIENT_SESSION) \
-            or (s.flags & SESSION_CLIENT and s.user != g.user):
+    if s.flags & SESSION_CLIENT and s.user != g.user:
+        return CODE_PERMISSION_DENIED
+    if (s.flags & SESSION_CLIENT) != (g.flags & FLAG_CLIENT_SESSION):
         return CODE_PERMISSION_DENIED
     cdef int code = session_admits(s, g.sequence, g.lowest)
     if code != CODE_OK:
@@ -247,10 +262,10 @@ cdef int execute_once(Loop *m, const Group *g, kv_buf *out) except -1 nogil:
     if session_outcome(s, g.sequence, &outcome):
         return repeat(m, g, s, outcome, out)
     execute(m, g, out)
-    s = session_find(&m.x.sessions, g.session)      # a request may have closed or moved it
+    s = session_find(&x.sessions, g.session)      # it may have closed or moved
     if s != NULL:
-        session_touch(&m.x.sessions, s, g.lowest, m.x.index)
-        session_keep(&m.x.sessions, s, g.sequence, kv_slice(m.outcome.p, m.outcome.n), &m.x.w.hash)
+        session_touch(&x.sessions, s, g.lowest, x.index)
+        session_keep(&x.sessions, s, g.sequence, kv_slice(m.outcome.p, m.outcome.n), &w.hash)
     return CODE_OK
 
 
@@ -273,15 +288,15 @@ cdef int apply_group(Loop *m, const Group *g) except -1 nogil:
 
 cdef int refuse_entry(Loop *m, const uint8_t *p, size_t n, int code) except -1 nogil:
     """Refuses a malformed batch, and notifies each sender whose group header is readable."""
-    cdef uint64_t incarnation
-    cdef size_t at = 8
+    cdef const GroupHeader *group
+    cdef size_t at = ENV_HEAD_BYTES
     fold_event(&m.x.w.hash, EVENT_MALFORMED, m.x.index, 0, 0, NULL, 0)
     while m.responding and n >= at and n - at >= ENV_GROUP_BYTES:
-        if kv_load_u64(p + at + 40) == m.x.head.member_id:
-            incarnation = kv_load_u64(p + at + 48)
-            res_refuse_group(out_for(m, incarnation), kv_load_u32(p + at + 56), incarnation,
-                             kv_load_u32(p + at + 4), <uint8_t>code)
-        at += ENV_GROUP_BYTES + <uint64_t>kv_load_u32(p + at + 8)
+        group = <const GroupHeader *>(p + at)
+        if group.member == m.x.head.member_id:
+            res_refuse_group(out_for(m, group.incarnation), group.slot, group.incarnation,
+                             group.count, <uint8_t>code)
+        at += ENV_GROUP_BYTES + <uint64_t>group.size
 
 
 cdef int raise_newer(const Loop *m, uint8_t format) except -1 with gil:
@@ -305,13 +320,14 @@ cdef int apply_batch(Loop *m, const uint8_t *p, size_t n) except -1 nogil:
 
 cdef int apply_configuration(Loop *m, const uint8_t *p, size_t n) except -1 with gil:
     """After a recovery, skips the revisions that clients may have seen in writes that are lost."""
+    cdef Writer *w = &m.x.w
     if n > 1 and p[1] & codes.CHANGE_REPLACES:
-        m.x.w.revision += <int64_t>limits.REVISION_BUMP
-        m.x.w.compacted = m.x.w.revision
-        eras_add(&m.x.w.eras, m.x.w.revision, 0, m.x.w.compacted)
+        w.revision += <int64_t>limits.REVISION_BUMP
+        w.compacted = w.revision
+        eras_add(&w.eras, w.revision, time_ms=0, compacted=w.compacted)
         m.x.compact_dirty = True
         m.x.budget.stored = 0
-        fold_event(&m.x.w.hash, EVENT_COMPACT, m.x.w.revision, 0, 0, NULL, 0)
+        fold_event(&w.hash, EVENT_COMPACT, w.revision, 0, 0, NULL, 0)
     for migration in (<object>m.migrations or {}).get(m.x.index, ()):
         migrate(m, migration)
 
@@ -330,18 +346,18 @@ cdef int migrate(Loop *m, migration) except -1:
 cdef bint entries_fit(const Loop *m, const uint8_t *p, size_t n) noexcept nogil:
     """Checks invariant 1 before anything is changed."""
     cdef uint64_t index = m.applied_index, term = m.applied_term
-    cdef const uint8_t *head
+    cdef const EntryHeader *entry
     cdef kv_rd r
     kv_rd_init(&r, p, n)
     while r.p < r.end:
-        head = kv_get_bytes(&r, ENTRY_HEAD_BYTES)
-        if head == NULL or kv_load_u64(head) != index + 1 or kv_load_u64(head + 8) < term:
-            return 0
-        if kv_get_bytes(&r, kv_load_u32(head + 20)) == NULL:
-            return 0
+        entry = <const EntryHeader *>kv_get_bytes(&r, sizeof(EntryHeader))
+        if entry == NULL or entry.index != index + 1 or entry.term < term:
+            return False
+        if kv_get_bytes(&r, entry.size) == NULL:
+            return False
         index += 1
-        term = kv_load_u64(head + 8)
-    return 1
+        term = entry.term
+    return True
 
 
 cdef inline void sample_hash(Loop *m) noexcept nogil:
@@ -366,38 +382,42 @@ cdef int put_meta(Loop *m, const char *name, const void *p, size_t n) except -1 
 
 
 cdef int store_compact(Loop *m) except -1 nogil:
-    cdef uint64_t[4] row = [m.x.w.compacted, m.x.cursor_main, m.x.cursor_sub, m.x.freed]
-    if m.x.cursor_main == m.x.pass_limit:
+    cdef Exec *x = &m.x
+    cdef uint64_t[4] row = [x.w.compacted, x.cursor_main, x.cursor_sub, x.freed]
+    if x.cursor_main == x.pass_limit:
         row[2] |= AT_LIMIT
-    m.x.compact_dirty = False
+    x.compact_dirty = False
     put_meta(m, "compact", row, sizeof(row))
 
 
 cdef int store_state(Loop *m) except -1 nogil:
     """Writes the state that is held in memory. Every transaction of `apply` ends with this."""
+    cdef Exec *x = &m.x
+    cdef Writer *w = &x.w
     cdef uint64_t[2] applied = [m.applied_index, m.applied_term]
-    cdef uint64_t[2] rev = [m.x.w.revision, m.x.grants.epoch]
+    cdef uint64_t[2] rev = [w.revision, x.grants.epoch]
     put_meta(m, "applied", applied, 16)
-    put_meta(m, "rev", rev, 8 if m.x.grants.epoch == EPOCH_FIRST else 16)
-    put_meta(m, "hash", &m.x.w.hash, 8)
-    if m.saved_stored != m.x.budget.stored:
-        m.saved_stored = m.x.budget.stored
+    put_meta(m, "rev", rev, 8 if x.grants.epoch == EPOCH_FIRST else 16)
+    put_meta(m, "hash", &w.hash, 8)
+    if m.saved_stored != x.budget.stored:
+        m.saved_stored = x.budget.stored
         put_meta(m, "stored", &m.saved_stored, 8)
-    if m.x.compact_dirty:
+    if x.compact_dirty:
         store_compact(m)
     if m.members.n:
         put_meta(m, "members", m.members.p, m.members.n)
         m.members.n = 0
-    if m.x.alarms_dirty:
-        m.x.alarms_dirty = False
-        put_meta(m, "alarms", m.x.alarms.p, m.x.alarms.n)
-    must(eras_store(&m.x.w.eras, m.x.w.ops, m.x.w.txn))
-    counter_flush(&m.x.w.counter, m.x.w.txn)
-    sessions_flush(&m.x.sessions, m.x.w.ops, m.x.w.txn)
+    if x.alarms_dirty:
+        x.alarms_dirty = False
+        put_meta(m, "alarms", x.alarms.p, x.alarms.n)
+    must(eras_store(&w.eras, w.ops, w.txn))
+    counter_flush(&w.counter, w.txn)
+    sessions_flush(&x.sessions, w.ops, w.txn)
 
 
 cdef int load_state(Loop *m) except -1:
-    cdef Writer *w = &m.x.w
+    cdef Exec *x = &m.x
+    cdef Writer *w = &x.w
     cdef uint64_t[4] compact = [w.compacted, 0, 0, 0]
     cdef kv_slice alarms
     cdef Heads heads
@@ -405,30 +425,31 @@ cdef int load_state(Loop *m) except -1:
     m.applied_index = heads.applied_index
     m.applied_term = heads.applied_term
     w.revision = heads.revision
-    grants_set_epoch(&m.x.grants, heads.auth_epoch)
-    must(read_numbers(w.ops, w.txn, "hash", &w.hash, 1, 1))
-    must(read_numbers(w.ops, w.txn, "stored", &m.saved_stored, 1, 1))
-    m.x.budget.stored = m.saved_stored
-    must(read_numbers(w.ops, w.txn, "compact", compact, 4, 4))
+    grants_set_epoch(&x.grants, heads.auth_epoch)
+    must(read_numbers(w.ops, w.txn, "hash", &w.hash, n_min=1, n_max=1))
+    must(read_numbers(w.ops, w.txn, "stored", &m.saved_stored, n_min=1, n_max=1))
+    x.budget.stored = m.saved_stored
+    must(read_numbers(w.ops, w.txn, "compact", compact, n_min=4, n_max=4))
     w.compacted = <int64_t>compact[0]
-    m.x.cursor_main = compact[1]
-    m.x.cursor_sub = <uint32_t>compact[2]
-    m.x.pass_limit = compact[1] if compact[2] & AT_LIMIT else 0
-    m.x.freed = compact[3]
+    x.cursor_main = compact[1]
+    x.cursor_sub = <uint32_t>compact[2]
+    x.pass_limit = compact[1] if compact[2] & AT_LIMIT else 0
+    x.freed = compact[3]
     if exists(w.ops.get(w.txn, TREE_META, slice_of(b"alarms"), &alarms)):
         if alarms.n % sizeof(Alarm):
             raise_for(REC_CORRUPT)
-        kv_put_bytes(&m.x.alarms, alarms.p, alarms.n)
-        check_memory(m.x.alarms.err)
-        alarms_changed(&m.x)
+        kv_put_bytes(&x.alarms, alarms.p, alarms.n)
+        check_memory(x.alarms.err)
+        alarms_changed(x)
     must(eras_load(&w.eras, w.ops, w.txn))
-    sessions_load(&m.x.sessions, w.ops, w.txn)
+    sessions_load(&x.sessions, w.ops, w.txn)
 
 
 cdef int check_cluster(Loop *m, uint64_t cluster_id) except -1:
     """Checks the stored cluster id, or commits it if the store is new."""
+    cdef Writer *w = &m.x.w
     cdef kv_slice value
-    if not exists(m.x.w.ops.get(m.x.w.txn, TREE_META, slice_of(b"cluster"), &value)):
+    if not exists(w.ops.get(w.txn, TREE_META, slice_of(b"cluster"), &value)):
         put_meta(m, "cluster", &cluster_id, 8)
         return must(commit(m))
     if value.n != 8:
@@ -441,51 +462,57 @@ cdef int check_cluster(Loop *m, uint64_t cluster_id) except -1:
 # --- transactions of the store --------------------------------------------------------------------
 
 cdef int start(Loop *m) except -1 nogil:
+    cdef Writer *w = &m.x.w
     m.started_ns = meter_now_ns()
-    m.x.w.puts = m.x.w.put_bytes = m.x.w.deletes = 0
-    must(m.x.w.ops.begin_write(m.x.w.ops.env, &m.x.w.txn))
+    w.puts = w.put_bytes = w.deletes = 0
+    must(w.ops.begin_write(w.ops.env, &w.txn))
 
 
 cdef int commit(Loop *m) noexcept nogil:
-    cdef int rc = m.x.w.ops.commit(m.x.w.txn)
-    m.x.w.txn = NULL
+    cdef Writer *w = &m.x.w
+    cdef int rc = w.ops.commit(w.txn)
+    w.txn = NULL
     return rc
 
 
 cdef void abort(Loop *m) noexcept nogil:
     """Aborts the transaction if it is still open. This also closes its cursors."""
-    if m.x.w.txn != NULL:
-        m.x.w.ops.abort(m.x.w.txn)
-        m.x.w.txn = NULL
+    cdef Writer *w = &m.x.w
+    if w.txn != NULL:
+        w.ops.abort(w.txn)
+        w.txn = NULL
 
 
 cdef int apply_entries(Loop *m, const uint8_t *p, size_t n) except -1 nogil:
     """Applies entries in one transaction, and updates the metrics."""
+    cdef Exec *x = &m.x
+    cdef Writer *w = &x.w
     cdef const uint8_t *end = p + n
-    cdef uint32_t size
+    cdef const EntryHeader *entry
     reset_outs(m)
-    kv_buf_trim(&m.x.leases, OUT_KEEP)
+    kv_buf_trim(&x.leases, OUT_KEEP)
     start(m)
     while p < end:
-        size = kv_load_u32(p + 20)
-        m.x.index = kv_load_u64(p)
-        m.x.head.raft_term = kv_load_u64(p + 8)
-        if kv_load_u32(p + 16) == ENTRY_NORMAL and size:
-            apply_batch(m, p + ENTRY_HEAD_BYTES, size)
-        elif kv_load_u32(p + 16) == ENTRY_CONFIGURATION:
-            apply_configuration(m, p + ENTRY_HEAD_BYTES, size)
-        m.applied_index = m.x.index
-        m.applied_term = m.x.head.raft_term
+        entry = <const EntryHeader *>p
+        p += sizeof(EntryHeader)
+        x.index = entry.index
+        x.head.raft_term = entry.term
+        if entry.type == ENTRY_NORMAL and entry.size:
+            apply_batch(m, p, entry.size)
+        elif entry.type == ENTRY_CONFIGURATION:
+            apply_configuration(m, p, entry.size)
+        m.applied_index = x.index
+        m.applied_term = x.head.raft_term
         sample_hash(m)
-        p += ENTRY_HEAD_BYTES + size
+        p += entry.size
     store_state(m)
     must(commit(m))
     if m.responding:
-        PUTS.add(m.x.w.puts)
-        PUT_BYTES.add(m.x.w.put_bytes)
-        DELETES.add(m.x.w.deletes)
-        REVISION.set(m.x.w.revision)
-        COMPACT_REVISION.set(max(m.x.w.compacted, 0))
+        PUTS.add(w.puts)
+        PUT_BYTES.add(w.put_bytes)
+        DELETES.add(w.deletes)
+        REVISION.set(w.revision)
+        COMPACT_REVISION.set(max(w.compacted, 0))
         meter_applied(meter_now_ns() - m.started_ns)
 
 
@@ -505,7 +532,7 @@ cdef class Machine:
         m.x.sessions.limits = SessionLimits(
             session_limits[0], session_limits[1], session_limits[2], session_limits[3],
             session_limits[4])
-        m.x.head = RespHeader(cluster_id, member_id, 0, 0)
+        m.x.head = RespHeader(cluster_id=cluster_id, member_id=member_id, revision=0, raft_term=0)
         m.format = format
         m.x.budget.work_max = work_max
         m.x.w.counter.block_max = block_max
@@ -573,9 +600,10 @@ cdef class Machine:
             abort(m)
             meter_forget()
             self.fail(error, f"applying entry {m.x.index}")
+        cdef const Outbox *outs = m.outs
         return [
-            (m.outs[i].incarnation, (<char *>m.outs[i].buf.p)[:m.outs[i].buf.n])
-            for i in range(m.outs_n) if m.outs[i].buf.n
+            (outs[i].incarnation, (<char *>outs[i].buf.p)[:outs[i].buf.n])
+            for i in range(m.outs_n) if outs[i].buf.n
         ]
 
     # --- freeing and status

@@ -37,20 +37,20 @@ cdef bint skip_txn(kv_rd *r, int depth, bint *changed) noexcept nogil:
     """Skips a transaction and sets *changed if it wrote. Returns False if it is malformed."""
     cdef uint64_t _i, n, kind
     if depth > TXN_DEPTH_BOUND:
-        return 0
-    kv_get_varint(r)
+        return False
+    kv_get_varint(r)                # succeeded
     n = kv_get_varint(r)
     for _i in range(n):
         kind = kv_get_varint(r)
         if r.bad:
-            return 0
+            return False
         if kind == KIND_PUT:
-            changed[0] = 1
+            changed[0] = True
         elif kind == KIND_DELETE_RANGE:
             if kv_get_varint(r):
-                changed[0] = 1
+                changed[0] = True
         elif kind != KIND_TXN or not skip_txn(r, depth + 1, changed):
-            return 0
+            return False
     return not r.bad
 
 
@@ -58,32 +58,32 @@ cdef bint skip_request(kv_rd *r) noexcept nogil:
     cdef uint64_t code = kv_get_varint(r)
     cdef uint64_t kind = kv_get_varint(r)
     cdef bint partial = kind & 1
-    cdef bint changed = 0
+    cdef bint changed = False
     cdef uint64_t _i, n
     kind >>= 1
-    kv_get_varint(r)
+    kv_get_varint(r)                # revision
     if code == CODE_OK and partial and kind == KIND_TXN:
-        kv_get_varint(r)
+        kv_get_varint(r)            # succeeded
     if r.bad:
-        return 0
+        return False
     if code != CODE_OK or partial:
-        return 1
+        return True
     if kind in (KIND_DELETE_RANGE, KIND_END_SESSIONS):
-        kv_get_varint(r)
+        kv_get_varint(r)            # how many were deleted or ended
     elif kind == KIND_LEASE_GRANT:
-        kv_get_varint(r)
-        kv_get_varint(r)
+        kv_get_varint(r)            # id
+        kv_get_varint(r)            # TTL
     elif kind == KIND_TXN:
         return skip_txn(r, 0, &changed)
     elif is_batch(kind):
-        kv_get_varint(r)
-        kv_get_varint(r)
+        kv_get_varint(r)            # first revision
+        kv_get_varint(r)            # applied
         n = kv_get_varint(r)
         for _i in range(n):
-            kv_get_varint(r)
-            kv_get_varint(r)
+            kv_get_varint(r)        # the index of a refused item
+            kv_get_varint(r)        # its code
             if r.bad:
-                return 0
+                return False
     return not r.bad
 
 
@@ -110,7 +110,12 @@ cdef void put_txn(kv_rd *r, const RespHeader *h, int64_t *seen, int64_t last,
     cdef uint64_t _i, kind, deleted, n = kv_get_varint(r)
     for _i in range(n):
         kind = kv_get_varint(r)
-        op = OP_PUT if kind == KIND_PUT else OP_TXN if kind == KIND_TXN else OP_DELETE_RANGE
+        if kind == KIND_PUT:
+            op = OP_PUT
+        elif kind == KIND_TXN:
+            op = OP_TXN
+        else:
+            op = OP_DELETE_RANGE
         inner = RespHeader(0, 0, 0, 0)
         open_at = op_open(out, op)
         if op == OP_TXN:
@@ -141,7 +146,7 @@ cdef void put_response(kv_rd *r, uint64_t kind, const RespHeader *h, kv_buf *out
     cdef kv_rd ahead = r[0]
     if kind == KIND_TXN:
         skip_txn(&ahead, 0, &changed)
-        seen = h.revision - changed
+        seen = h.revision - 1 if changed else h.revision
         put_txn(r, h, &seen, h.revision, out)
     elif kind in (KIND_DELETE_RANGE, KIND_END_SESSIONS):    # their responses have the same fields
         put_delete_response(out, h, <int64_t>kv_get_varint(r), NULL, 0)
@@ -156,17 +161,21 @@ cdef void put_response(kv_rd *r, uint64_t kind, const RespHeader *h, kv_buf *out
 
 cdef void put_results(RespHeader h, kv_slice outcome, kv_buf *out, size_t group_at) noexcept nogil:
     cdef uint64_t code, kind
+    cdef bint partial, succeeded
     cdef size_t open_at
     cdef kv_rd r
     kv_rd_init(&r, outcome.p, outcome.n)
     while kv_rd_left(&r):
         code = kv_get_varint(&r)
         kind = kv_get_varint(&r)
+        partial = kind & 1
+        kind >>= 1
         h.revision = <int64_t>kv_get_varint(&r)
-        open_at = res_open(out, group_at, <uint8_t>(kind >> 1))
-        if code == CODE_OK and kind & 1:
+        open_at = res_open(out, group_at, <uint8_t>kind)
+        if code == CODE_OK and partial:
             code = CODE_APPLIED
-            txn_begin(out, &h, kind >> 1 == KIND_TXN and kv_get_varint(&r) != 0)
+            succeeded = kind == KIND_TXN and kv_get_varint(&r) != 0
+            txn_begin(out, &h, succeeded)      # for other kinds: only the header
         elif code == CODE_OK:
-            put_response(&r, kind >> 1, &h, out)
+            put_response(&r, kind, &h, out)
         res_close(out, group_at, open_at, <uint8_t>code)

@@ -16,6 +16,7 @@ cdef enum:
     OUTCOME_BYTES_MAX = 4096      # an outcome with a longer tail is stored as partial
     ALARMS_MAX = 256
 
+    ALARM_NONE = 0
     ALARM_NOSPACE = 1
     ALARM_CORRUPT = 2
     ALARM_ONE_MEMBER = 1          # flag: affects only that member; the others keep serving
@@ -52,7 +53,7 @@ ctypedef struct Exec:
 
 cdef void exec_init(Exec *x, const kv_store *ops) noexcept nogil
 cdef void exec_free(Exec *x) noexcept nogil
-# Sets no_space and corrupt from x.alarms.
+# Sets no_space and corrupt from executor.alarms.
 cdef void alarms_changed(Exec *x) noexcept nogil
 
 # Executes one request, appends its outcome to `outcome`, and returns CODE_*. For CODE_OK it appends

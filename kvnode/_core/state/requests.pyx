@@ -164,7 +164,7 @@ cdef int do_txn(Exec *x, kv_slice body, kv_buf *out) except -1 nogil:
     cdef int code = (decode_txn(body.p, body.n, &r, &x.arena)
                      or check_txn(&r, TXN_OPS_UNBOUNDED, &x.arena))
     check_memory(x.arena.err)
-    code = code or alarm_code(x, x.no_space and txn_has_put(&r))
+    code = code or alarm_code(x, writes=x.no_space and txn_has_put(&r))
     code = code or txn_run(&x.txn, &r, out, &x.tail)
     if code == CODE_OK and out != NULL:
         insert_header(out, x.txn.out_at, header(x))
@@ -192,7 +192,8 @@ cdef int do_compact(Exec *x, kv_slice body) except -1 nogil:
 
 cdef void put_batch_outcome(Exec *x, int64_t before, uint64_t applied,
                             uint64_t refused) noexcept nogil:
-    kv_put_varint(&x.tail, before + 1 if writer_seen(&x.w) > before else 0)
+    cdef int64_t first_revision = before + 1 if writer_seen(&x.w) > before else 0
+    kv_put_varint(&x.tail, first_revision)
     kv_put_varint(&x.tail, applied)
     kv_put_varint(&x.tail, refused)
 
@@ -202,10 +203,10 @@ cdef int do_publish(Exec *x, kv_slice body) except -1 nogil:
     cdef int code = decode_publication(body, &p) or check_publication(&p, &x.arena)
     check_memory(x.arena.err)
     if x.no_space:
-        p.message.n = 0
-    code = code or alarm_code(x, p.puts.count != 0) or publish(&x.w, &x.budget, &p)
+        p.message.n = 0         # deletes still work, but their message is not stored
+    code = code or alarm_code(x, writes=p.puts.count != 0) or publish(&x.w, &x.budget, &p)
     if code == CODE_OK:
-        put_batch_outcome(x, x.w.revision, p.puts.count + p.deletes.count, 0)
+        put_batch_outcome(x, x.w.revision, p.puts.count + p.deletes.count, refused=0)
     return code
 
 
@@ -229,7 +230,7 @@ cdef int do_batch(Exec *x, int kind, kv_slice body) except -1 nogil:
         kind, body.p, body.n, TXN_OPS_UNBOUNDED, body.n, &x.arena, &shape)
     x.budget.writeless = kind == KIND_TXN_BATCH and shape.writes == 0
     check_memory(x.arena.err)
-    code = code or alarm_code(x, kind != KIND_TXN_BATCH)
+    code = code or alarm_code(x, writes=kind != KIND_TXN_BATCH)
     if code != CODE_OK:
         return code
     batch_iter(&it, body.p, body.n)
@@ -252,13 +253,13 @@ cdef int do_batch(Exec *x, int kind, kv_slice body) except -1 nogil:
 cdef void alarms_changed(Exec *x) noexcept nogil:
     cdef const Alarm *list = <const Alarm *>x.alarms.p
     cdef size_t i
-    x.no_space = 0
-    x.corrupt = 0
+    x.no_space = False
+    x.corrupt = False
     for i in range(x.alarms.n // sizeof(Alarm)):
         if list[i].alarm == ALARM_NOSPACE:
-            x.no_space = 1
+            x.no_space = True
         elif list[i].alarm == ALARM_CORRUPT and not list[i].flags & ALARM_ONE_MEMBER:
-            x.corrupt = 1
+            x.corrupt = True
 
 
 cdef void report_alarm(Exec *x, uint64_t member, int32_t alarm, kv_buf *out) noexcept nogil:
@@ -281,7 +282,7 @@ cdef int change_alarm(Exec *x, const AlarmReq *r, uint32_t flags, kv_buf *out) e
             return CODE_OK
         splice(&x.alarms, i * sizeof(Alarm), sizeof(Alarm), 0)
         fold_event(&x.w.hash, EVENT_ALARM_CLEAR, r.member_id, r.alarm, 0, NULL, 0)
-    elif r.alarm == 0:
+    elif r.alarm == ALARM_NONE:
         return CODE_OK
     elif not active:
         if n >= ALARMS_MAX:
@@ -312,7 +313,7 @@ cdef int do_alarm(Exec *x, kv_slice body, uint32_t flags, kv_buf *out) except -1
     if r.action != ACTION_GET:
         return change_alarm(x, &r, flags, out)
     for i in range(x.alarms.n // sizeof(Alarm)):
-        if r.alarm == 0 or r.alarm == list[i].alarm:
+        if r.alarm == ALARM_NONE or r.alarm == list[i].alarm:
             report_alarm(x, list[i].member, list[i].alarm, out)
     return CODE_OK
 
@@ -331,8 +332,9 @@ cdef bint is_chosen(void *chosen, uint32_t user) except -1 nogil:
     return chosen == NULL or user == (<uint32_t *>chosen)[0]
 
 
-cdef bint is_gone(void *x, uint32_t user) except -1 nogil:
-    return user != USER_NOBODY and not user_exists((<Exec *>x).w.ops, (<Exec *>x).w.txn, user)
+cdef bint is_gone(void *executor, uint32_t user) except -1 nogil:
+    cdef Writer *writer = &(<Exec *>executor).w
+    return user != USER_NOBODY and not user_exists(writer.ops, writer.txn, user)
 
 
 cdef int do_end_sessions(Exec *x, kv_slice body) except -1 nogil:
@@ -459,7 +461,7 @@ cdef int exec_request(Exec *x, const Request *q, uint32_t user, bint internal, k
     if code == CODE_OK and not partial:
         kv_put_bytes(outcome, x.tail.p, x.tail.n)
     elif partial and q.kind == KIND_TXN:
-        kv_put_bytes(outcome, x.tail.p, 1)
+        kv_put_bytes(outcome, x.tail.p, 1)      # only `succeeded`
     if code != CODE_OK and out != NULL:
         out.n = at
     check_memory(x.tail.err or outcome.err or (out != NULL and out.err != 0))

@@ -121,7 +121,7 @@ cdef inline void mark_dirty(Sessions *all, Session *s) noexcept nogil:
 cdef int release(Sessions *all, Session *s, int event, uint64_t *state_hash) except -1 nogil:
     """Ends a session. The caller removes its row."""
     fold_event(state_hash, event, s.id, 0, 0, NULL, 0)
-    account(all, s, -1, -held(s))
+    account(all, s, sessions=-1, size=-held(s))
     mark_dirty(all, s)
     kv_buf_free(&s.outcomes)
 
@@ -170,7 +170,8 @@ cdef uint64_t largest_user(const Sessions *all, bint by_size) noexcept nogil:
     for i in range(all.owners.n // sizeof(Usage)):
         amount = rows[i].size if by_size else rows[i].sessions
         if amount > most and rows[i].owner != GATEWAYS:
-            most, user = amount, rows[i].owner
+            most = amount
+            user = rows[i].owner
     return user
 
 
@@ -232,8 +233,8 @@ cdef int session_open(Sessions *all, uint64_t id, uint32_t user, bint gateway, u
     s = <Session *>add_row(&all.table, sizeof(Session), id)
     s.user = user
     s.flags = flags
-    account(all, s, 1, 0)
-    session_touch(all, s, 1, index)
+    account(all, s, sessions=1, size=0)
+    session_touch(all, s, lowest=1, index=index)
     fold_event(state_hash, EVENT_OPEN, id, user, gateway, NULL, 0)
     return CODE_OK
 
@@ -307,7 +308,7 @@ cdef int raise_lowest(Sessions *all, Session *s, uint64_t lowest) except -1 nogi
         s.start += item_size(s, s.start)
         s.count -= 1
     if held(s) != before:
-        account(all, s, 0, held(s) - before)
+        account(all, s, sessions=0, size=held(s) - before)
     mark_dirty(all, s)
 
 
@@ -334,7 +335,7 @@ cdef int session_keep(Sessions *all, Session *s, uint64_t sequence, kv_slice out
                       uint64_t *state_hash) except -1 nogil:
     cdef int64_t before = held(s)
     insert_item(s, sequence, outcome)
-    account(all, s, 0, held(s) - before)
+    account(all, s, sessions=0, size=held(s) - before)
     fold_event(state_hash, EVENT_OUTCOME, s.id, sequence, s.lowest, outcome.p, outcome.n)
     enforce_limits(all, s, state_hash)
 
@@ -403,7 +404,7 @@ cdef bint decode(Session *s, kv_slice record) except -1 nogil:
         sequence = kv_get_u64(&r)
         outcome.n = kv_get_u32(&r)
         outcome.p = kv_get_bytes(&r, outcome.n)
-        if r.bad or session_admits(s, sequence, 0) != CODE_OK or outcome_requests(outcome) < 0:
+        if r.bad or session_admits(s, sequence, lowest=0) != CODE_OK or outcome_requests(outcome) < 0:
             return False
         insert_item(s, sequence, outcome)
     s.highest = max(s.highest, highest)     # set last, so that insert_item need not search
@@ -419,5 +420,5 @@ cdef int sessions_load(Sessions *all, const kv_store *ops, void *txn) except -1 
         s = <Session *>add_row(&all.table, sizeof(Session), kv_load_be64(scan.key.p))
         if not decode(s, scan.value):
             raise_for(REC_CORRUPT)
-        account(all, s, 1, held(s))
+        account(all, s, sessions=1, size=held(s))
     must(scan_close(&scan))

@@ -233,7 +233,8 @@ cdef int commit(void *txn) noexcept nogil:
     if w.failed:
         abort(txn)
         return ST_FAILED
-    w.txn.env.commits += w.wrote
+    if w.wrote:
+        w.txn.env.commits += 1
     end(txn)
     return ST_OK
 
@@ -323,7 +324,10 @@ cdef int replace(WritingTxn *w, int tree, kv_slice key, int64_t old_size, int64_
     if version == NULL:
         return fail_full(&w.txn)
     space[0] = <uint8_t *>(version + 1)
-    w.commit.entries[tree] += <int>(size != ABSENT) - <int>(old_size != ABSENT)
+    if size != ABSENT:
+        w.commit.entries[tree] += 1
+    if old_size != ABSENT:
+        w.commit.entries[tree] -= 1
     w.commit.used_bytes += growth
     w.commit.growth_bytes += growth
     return ST_OK
@@ -377,7 +381,7 @@ cdef int delete(void *txn, int tree, kv_slice key) noexcept nogil:
 
 # --- cursors: a merge of all layers, in which the newest one wins ---------------------------------
 
-cdef int cursor_open(void *txn, int tree, void **cursor) noexcept nogil:
+cdef int cursor_open(void *txn, int tree, void **out) noexcept nogil:
     cdef Txn *t = <Txn *>txn
     cdef Cursor *c = <Cursor *>calloc(1, sizeof(Cursor))
     if c == NULL:
@@ -389,7 +393,7 @@ cdef int cursor_open(void *txn, int tree, void **cursor) noexcept nogil:
     c.tree = tree
     c.base_status = ST_NOTFOUND
     c.next = t.cursors
-    t.cursors = cursor[0] = c
+    t.cursors = out[0] = c
     return ST_OK
 
 
@@ -531,7 +535,8 @@ cdef class LayeredStore(Store):
             tables = self.map_listed()
             if not tables:
                 raise StoreError(f"generation {self.generation} is no longer in use")
-            self.listed_at, self.tables = epoch, tables
+            self.listed_at = epoch
+            self.tables = tables
             return tables
         return self.tables
 
@@ -562,16 +567,16 @@ cdef class LayeredStore(Store):
 
     def freeze(self):
         """Starts a new active table. The previous one is frozen, or dropped if it is empty."""
-        cdef int empty = len(self.tables) > 0 and not self.tables[0].has_changes
-        assert len(self.tables) - empty < LAYERS_MAX, "too many frozen tables"
+        cdef int dropped = 1 if self.tables and not self.tables[0].has_changes else 0
+        assert len(self.tables) - dropped < LAYERS_MAX, "too many frozen tables"
         fd = memfd_create("kvnode-memtable")
         try:
             active = Memtable(fd, self.memory_bytes, self.seed)
-            self.registry.change(self.generation, lambda files: [fd, *files[empty:]])
+            self.registry.change(self.generation, lambda files: [fd, *files[dropped:]])
         finally:
             os.close(fd)
         self.env.appended = NULL
-        self.use((active, *self.tables[empty:]))
+        self.use((active, *self.tables[dropped:]))
 
     def drop_flushed(self):
         """Drops the oldest table, which the base must now hold, and returns it."""

@@ -113,8 +113,8 @@ cdef class WatchHub:
         cdef Group *g
         for stream in self.streams:
             free_stream(stream.second)
-        for group in self.lagging:
-            del group.second
+        for entry in self.lagging:
+            del entry.second
         for g in self.served:
             del g
         kv_buf_free(&self.header)
@@ -165,7 +165,7 @@ cdef class WatchHub:
     # --- creating and ending watchers -----------------------------------------------------------
 
     cdef bytes create(self, Stream *s, WatchReq *q):
-        """Creates a watcher as etcd does and sets q.watch_id. Returns an error text or None."""
+        """Creates a watcher as etcd does and sets q.watch_id. Returns an error or None."""
         cdef kv_slice end = q.range_end
         cdef int kind = NODE_RANGE if end.n else NODE_KEY
         if end.n == 1 and end.p[0] == 0:
@@ -286,13 +286,13 @@ cdef class WatchHub:
         return 0
 
     cdef int place(self, Watcher *w) except -1:
-        """Moves a watcher to the head, or to a lagging group if the head has passed w.first."""
+        """Moves a watcher to the head, or to a lagging group if the head is past its `first`."""
         cdef Group *g = &self.head
         if w.first < (self.end if self.head_busy() else self.head.cursor):
             # Reuse the newest group with this cursor, unless that would break invariant 2.
             after = self.lagging.upper_bound(w.first)
             g = dereference(predecrement(after)).second if after != self.lagging.begin() else NULL
-            if g == NULL or g.cursor != w.first or self.phase != IDLE and g.stamp != self.stamp:
+            if g == NULL or g.cursor != w.first or (self.phase != IDLE and g.stamp != self.stamp):
                 g = new Group()
                 g.cursor = w.first
                 g.stamp = self.stamp
@@ -319,7 +319,7 @@ cdef class WatchHub:
             if not compact_revision or w.first < compact_revision:
                 self.kill(w)
                 # Like etcd, send no revision in the header.
-                self.control(w.stream, 0, w.id, False, True, compact_revision, reason)
+                self.control(w.stream, revision=0, id=w.id, created=False, canceled=True, compact_revision=compact_revision, reason=reason)
         return 0
 
     # --- a slice: reading -----------------------------------------------------------------------
@@ -529,7 +529,7 @@ cdef class WatchHub:
         if hit == NO_HIT:
             return 0
         self.header.n = self.header_n
-        put_int_field(&self.header, 0x10, <uint64_t> w.id)       # WatchResponse.watch_id
+        put_int_field(&self.header, 0x10, <uint64_t> w.id)
         cdef size_t head_n = self.header.n
         cdef Response *r = self.slice.response(hit, w.flags, head_n, spent)
         if r.parts.empty():
@@ -537,7 +537,7 @@ cdef class WatchHub:
         if self.calls.space(w.stream.call) <= 0:
             self.park(w, since)
             return 0
-        put_int_field(&self.header, 0x38, r.parts.size() > 1)    # fragment: all parts but the last
+        put_int_field(&self.header, 0x38, r.parts.size() > 1)    # all parts but the last are fragments
         if self.header.err:
             raise MemoryError
         for part in r.parts:
@@ -559,7 +559,7 @@ cdef class WatchHub:
             if self.phase == IDLE:
                 # The head and the lagging groups alternate, so that neither starves.
                 self.lag_first = not self.lag_first
-                if not (self.lag_first and self.start_lag() or self.start_head()
+                if not ((self.lag_first and self.start_lag()) or self.start_head()
                         or self.start_lag()):
                     break
             elif self.phase == SCAN and (
@@ -616,7 +616,7 @@ cdef class WatchHub:
             for entry in s.watchers:
                 if entry.second.state == AT_HEAD and entry.second.start > self.revision:
                     return True
-        self.control(s, self.revision, -1, False, False, 0, b"")
+        self.control(s, self.revision, id=-1, created=False, canceled=False, compact_revision=0, reason=b"")
         return True
 
     cdef void schedule(self, Stream *s) noexcept:
@@ -633,8 +633,8 @@ cdef class WatchHub:
         if self.now_us < self.next_due or not self.synced():
             return 0
         self.next_due = UINT64_MAX
-        for stream in self.streams:
-            s = stream.second
+        for numbered in self.streams:
+            s = numbered.second
             if s.progress_n == 0:
                 s.due_us = 0
                 continue
@@ -645,7 +645,7 @@ cdef class WatchHub:
                     if w.flags & W_PROGRESS and w.state == AT_HEAD:
                         if (w.flags & W_QUIET and w.start <= self.revision
                                 and self.calls.space(s.call) > 0):
-                            self.control(s, self.revision, w.id, False, False, 0, b"")
+                            self.control(s, self.revision, w.id, created=False, canceled=False, compact_revision=0, reason=b"")
                         w.flags |= W_QUIET
             self.schedule(s)
         return 0

@@ -40,8 +40,10 @@ cdef Node *new_node(kv_slice key, kv_slice end, int kind) except NULL:
 # --- the tree -----------------------------------------------------------------------------------
 
 cdef inline int end_cmp(const Node *a, const Node *b) noexcept nogil:
-    if a.kind == NODE_FROM or b.kind == NODE_FROM:
-        return (a.kind == NODE_FROM) - (b.kind == NODE_FROM)
+    if a.kind == NODE_FROM:         # it has no end, so it sorts last
+        return 0 if b.kind == NODE_FROM else 1
+    if b.kind == NODE_FROM:
+        return -1
     return kv_slice_cmp(a.end, b.end)
 
 
@@ -245,7 +247,9 @@ cdef class Interests:
         self.index = Index(seed)
 
     cdef Node *node(self, bytes key, bytes end) except NULL:
-        cdef int kind = NODE_KEY if end is None else NODE_RANGE if end else NODE_FROM
+        cdef int kind = NODE_KEY
+        if end is not None:
+            kind = NODE_RANGE if end else NODE_FROM
         cdef Node *node = self.index.acquire(slice_of(key), slice_of(end or b""), kind)
         node.refs = 1
         return node
