@@ -32,6 +32,10 @@ from kvnode._core.bytes.buf cimport (
 )
 from kvnode._core.bytes.protobuf_fields cimport Fields, decode_status, fields_of, next_repeated
 from kvnode._core.bytes.slices cimport slice_of
+from kvnode._core.codec.field_numbers cimport (
+    FIELD_PERMISSION_KEY, FIELD_PERMISSION_PERM_TYPE, FIELD_PERMISSION_RANGE_END,
+    FIELD_ROLE_KEY_PERMISSION, FIELD_TXN_BATCH_TXNS, FIELD_USER_ROLES,
+)
 from kvnode._core.codec.kv_messages cimport (
     OP_DELETE_RANGE, OP_PUT, OP_RANGE, OP_TXN, DeleteReq, Op, PutReq, RangeReq, TxnReq,
     decode_delete_range, decode_put, decode_range, decode_txn,
@@ -162,15 +166,15 @@ cdef Rights *new_rights(bint root, list permissions) except NULL:
 
 cdef Rights *read_rights(AuthTree tree, bytes name) except NULL:
     user = decode_fields(tree.get(USER + name)[4:], CorruptionError)
-    roles = [role for field, role in user if field == 3]
+    roles = [role for field, role in user if field == FIELD_USER_ROLES]
     permissions = []
     for role in roles:
         for field, permission in decode_fields(tree.get(ROLE + role) or b"", CorruptionError):
-            if field == 2:
+            if field == FIELD_ROLE_KEY_PERMISSION:
                 parts = dict(decode_fields(permission, CorruptionError))
-                access = parts.get(1, READ)
-                key = parts.get(2, b"")
-                range_end = parts.get(3, b"")
+                access = parts.get(FIELD_PERMISSION_PERM_TYPE, READ)
+                key = parts.get(FIELD_PERMISSION_KEY, b"")
+                range_end = parts.get(FIELD_PERMISSION_RANGE_END, b"")
                 permissions.append((access, key, range_end))
     return new_rights(b"root" in roles, permissions)
 
@@ -336,7 +340,7 @@ cdef int check_txn(Check *c, const TxnReq *q) noexcept nogil:
 cdef int check_batch(Check *c, int item_kind, kv_slice body) noexcept nogil:
     cdef Fields f = fields_of(body.p, body.n)
     cdef int code = CODE_OK
-    while code == CODE_OK and next_repeated(&f, 1):    # or PutBatch.puts
+    while code == CODE_OK and next_repeated(&f, FIELD_TXN_BATCH_TXNS):    # or PutBatch.puts
         code = check_body(c, item_kind, f.data)
     return code or decode_status(&f)
 

@@ -20,6 +20,19 @@ import binascii
 import logging
 
 from kvnode._core.auth.records cimport AuthTree, auth_tree
+from kvnode._core.codec.field_numbers cimport (
+    FIELD_PERMISSION_KEY, FIELD_PERMISSION_PERM_TYPE, FIELD_PERMISSION_RANGE_END,
+    FIELD_ROLE_ADD_NAME, FIELD_ROLE_DELETE_ROLE, FIELD_ROLE_GRANT_PERMISSION_NAME,
+    FIELD_ROLE_GRANT_PERMISSION_PERM, FIELD_ROLE_KEY_PERMISSION, FIELD_ROLE_NAME,
+    FIELD_ROLE_REVOKE_PERMISSION_KEY, FIELD_ROLE_REVOKE_PERMISSION_RANGE_END,
+    FIELD_ROLE_REVOKE_PERMISSION_ROLE, FIELD_TOKEN_CHANGES_GIVEN, FIELD_TOKEN_CHANGES_USED,
+    FIELD_TOKEN_IDLE_MS, FIELD_TOKEN_SHA256, FIELD_TOKEN_STAMP, FIELD_TOKEN_USER,
+    FIELD_USER_ADD_HASHED_PASSWORD, FIELD_USER_ADD_NAME, FIELD_USER_ADD_OPTIONS,
+    FIELD_USER_ADD_OPTIONS_NO_PASSWORD, FIELD_USER_CHANGE_PASSWORD_HASHED_PASSWORD,
+    FIELD_USER_CHANGE_PASSWORD_NAME, FIELD_USER_DELETE_NAME, FIELD_USER_GRANT_ROLE_ROLE,
+    FIELD_USER_GRANT_ROLE_USER, FIELD_USER_NAME, FIELD_USER_OPTIONS, FIELD_USER_PASSWORD,
+    FIELD_USER_REVOKE_ROLE_NAME, FIELD_USER_REVOKE_ROLE_ROLE, FIELD_USER_ROLES,
+)
 from kvnode._core.mvcc.records cimport REC_CORRUPT, REC_FAILED, REC_OK
 from kvnode._core.shared.codes cimport *
 
@@ -66,7 +79,7 @@ def parse(message: bytes) -> list:
 def key_range(permission: bytes) -> tuple:
     """Returns (key, range_end) of a stored authpb.Permission."""
     message = decode_fields(permission, CorruptionError)
-    return value_of(message, 2), value_of(message, 3)
+    return value_of(message, FIELD_PERMISSION_KEY), value_of(message, FIELD_PERMISSION_RANGE_END)
 
 
 class User:
@@ -76,15 +89,15 @@ class User:
         message = decode_fields(record[4:], CorruptionError)
         self.name = name
         self.number = int.from_bytes(record[:4], "little")
-        self.password = value_of(message, 2)
-        self.roles = [value for field, value in message if field == 3]
-        self.options = value_of(message, 4)
+        self.password = value_of(message, FIELD_USER_PASSWORD)
+        self.roles = [value for field, value in message if field == FIELD_USER_ROLES]
+        self.options = value_of(message, FIELD_USER_OPTIONS)
 
     def encode(self) -> bytes:
         """Returns the record as it is stored."""
-        password = [(2, self.password)] if self.password else []
-        roles = [(3, role) for role in self.roles]
-        items = [(1, self.name), *password, *roles, (4, self.options)]
+        password = [(FIELD_USER_PASSWORD, self.password)] if self.password else []
+        roles = [(FIELD_USER_ROLES, role) for role in self.roles]
+        items = [(FIELD_USER_NAME, self.name), *password, *roles, (FIELD_USER_OPTIONS, self.options)]
         return little(self.number) + encode_fields(items)
 
 
@@ -123,10 +136,10 @@ class Change:
     def role(self, name: bytes) -> list:
         """Returns the role's permissions, each an encoded message."""
         record = self.load(ROLE, name, CODE_ROLE_NOT_FOUND)
-        return [value for field, value in decode_fields(record, CorruptionError) if field == 2]
+        return [value for field, value in decode_fields(record, CorruptionError) if field == FIELD_ROLE_KEY_PERMISSION]
 
     def store_role(self, name: bytes, permissions: list) -> None:
-        items = [(1, name), *((2, permission) for permission in permissions)]
+        items = [(FIELD_ROLE_NAME, name), *((FIELD_ROLE_KEY_PERMISSION, permission) for permission in permissions)]
         self.tree.put(ROLE + name, encode_fields(items))
 
     def store_renumbered(self, account: User) -> None:
@@ -168,7 +181,7 @@ class Change:
 
     def hashed(self, text: bytes, options: bytes) -> bytes:
         """Decodes a base64 password hash. Returns b"" if the options have no_password set."""
-        if value_of(parse(options), 1, 0):
+        if value_of(parse(options), FIELD_USER_ADD_OPTIONS_NO_PASSWORD, 0):
             return b""
         try:
             return base64.b64decode(text, validate=True)
@@ -176,15 +189,15 @@ class Change:
             raise AuthRefusal(CODE_NO_PASSWORD_USER) from None
 
     def user_add(self, message: list) -> None:
-        account = User(value_of(message, 1))
+        account = User(value_of(message, FIELD_USER_ADD_NAME))
         self.check_new_name(USER, account.name, CODE_USER_EMPTY, CODE_USER_ALREADY_EXIST)
-        account.options = value_of(message, 3)
-        account.password = self.hashed(value_of(message, 4), account.options)
+        account.options = value_of(message, FIELD_USER_ADD_OPTIONS)
+        account.password = self.hashed(value_of(message, FIELD_USER_ADD_HASHED_PASSWORD), account.options)
         self.store_renumbered(account)
         self.bump_revision()
 
     def user_delete(self, message: list) -> None:
-        name = value_of(message, 1)
+        name = value_of(message, FIELD_USER_DELETE_NAME)
         if self.enabled and name == ROOT:
             raise AuthRefusal(CODE_INVALID_AUTH_MGMT)
         self.log_out(self.user(name))
@@ -192,14 +205,14 @@ class Change:
         self.bump_revision()
 
     def user_change_password(self, message: list) -> None:
-        account = self.user(value_of(message, 1))
-        account.password = self.hashed(value_of(message, 3), account.options)
+        account = self.user(value_of(message, FIELD_USER_CHANGE_PASSWORD_NAME))
+        account.password = self.hashed(value_of(message, FIELD_USER_CHANGE_PASSWORD_HASHED_PASSWORD), account.options)
         self.store_renumbered(account)
         self.bump_revision()
 
     def user_grant_role(self, message: list) -> None:
-        account = self.user(value_of(message, 1))
-        role = value_of(message, 2)
+        account = self.user(value_of(message, FIELD_USER_GRANT_ROLE_USER))
+        role = value_of(message, FIELD_USER_GRANT_ROLE_ROLE)
         if role != ROOT:
             self.role(role)
         if role in account.roles:
@@ -209,8 +222,8 @@ class Change:
         self.bump_revision()
 
     def user_revoke_role(self, message: list) -> None:
-        name = value_of(message, 1)
-        role = value_of(message, 2)
+        name = value_of(message, FIELD_USER_REVOKE_ROLE_NAME)
+        role = value_of(message, FIELD_USER_REVOKE_ROLE_ROLE)
         if self.enabled and name == role == ROOT:
             raise AuthRefusal(CODE_INVALID_AUTH_MGMT)
         account = self.user(name)
@@ -223,13 +236,13 @@ class Change:
     # --- roles
 
     def role_add(self, message: list) -> None:
-        name = value_of(message, 1)
+        name = value_of(message, FIELD_ROLE_ADD_NAME)
         self.check_new_name(ROLE, name, CODE_ROLE_EMPTY, CODE_ROLE_ALREADY_EXIST)
         self.store_role(name, [])
         self.bump_revision()
 
     def role_delete(self, message: list) -> None:
-        role = value_of(message, 1)
+        role = value_of(message, FIELD_ROLE_DELETE_ROLE)
         if self.enabled and role == ROOT:
             raise AuthRefusal(CODE_INVALID_AUTH_MGMT)
         self.role(role)
@@ -246,17 +259,17 @@ class Change:
 
         As in etcd, only the first permission with the same key is compared.
         """
-        given = [value for field, value in message if field == 2 and isinstance(value, bytes)]
+        given = [value for field, value in message if field == FIELD_ROLE_GRANT_PERMISSION_PERM and isinstance(value, bytes)]
         if not given:
             raise AuthRefusal(CODE_PERMISSION_NOT_GIVEN)
         parts = parse(given[-1])
-        key = value_of(parts, 2)
-        end = value_of(parts, 3)
+        key = value_of(parts, FIELD_PERMISSION_KEY)
+        end = value_of(parts, FIELD_PERMISSION_RANGE_END)
         if not key or (end and end != b"\0" and key >= end):
             raise AuthRefusal(CODE_INVALID_AUTH_MGMT)
-        name = value_of(message, 1)
+        name = value_of(message, FIELD_ROLE_GRANT_PERMISSION_NAME)
         permissions = self.role(name)
-        fields = ((1, value_of(parts, 1, 0)), (2, key), (3, end))
+        fields = ((FIELD_PERMISSION_PERM_TYPE, value_of(parts, FIELD_PERMISSION_PERM_TYPE, 0)), (FIELD_PERMISSION_KEY, key), (FIELD_PERMISSION_RANGE_END, end))
         new = [(field, value) for field, value in fields if value]
         ranges = [key_range(permission) for permission in permissions]
         at = next((at for at, (start, _) in enumerate(ranges) if start >= key), None)
@@ -269,8 +282,8 @@ class Change:
         self.bump_revision()
 
     def role_revoke_permission(self, message: list) -> None:
-        name = value_of(message, 1)
-        wanted = (value_of(message, 2), value_of(message, 3))
+        name = value_of(message, FIELD_ROLE_REVOKE_PERMISSION_ROLE)
+        wanted = (value_of(message, FIELD_ROLE_REVOKE_PERMISSION_KEY), value_of(message, FIELD_ROLE_REVOKE_PERMISSION_RANGE_END))
         permissions = self.role(name)
         left = [permission for permission in permissions if key_range(permission) != wanted]
         if len(left) == len(permissions):
@@ -284,16 +297,16 @@ class Change:
         """Applies kvnodepb.TokenChanges, which lists issued, used and expired tokens."""
         for field, change in message:
             parts = parse(change) if isinstance(change, bytes) else []
-            token = value_of(parts, 1)
-            number = value_of(parts, 2, 0)
-            stamp = value_of(parts, 3, 0)
-            idle = value_of(parts, 4, 0)
+            token = value_of(parts, FIELD_TOKEN_SHA256)
+            number = value_of(parts, FIELD_TOKEN_USER, 0)
+            stamp = value_of(parts, FIELD_TOKEN_STAMP, 0)
+            idle = value_of(parts, FIELD_TOKEN_IDLE_MS, 0)
             if len(token) != TOKEN_BYTES or number >> 32 or idle >> 32:
                 raise AuthRefusal(CODE_MALFORMED)
             record = self.tree.get(TOKEN + token)
-            if field == 1:
+            if field == FIELD_TOKEN_CHANGES_GIVEN:
                 self.issue_token(token, number)
-            elif record is not None and field == 2:
+            elif record is not None and field == FIELD_TOKEN_CHANGES_USED:
                 self.put_token(token, self.pop_token(token, record), idle)
             elif record is not None and int.from_bytes(record[4:12], "little") == stamp:
                 self.revoke_token(token, record)

@@ -22,6 +22,7 @@ from kvnode._core.bytes.protobuf_fields cimport (
     put_int_field, put_message_field, read_bool, read_bytes, read_int,
 )
 from kvnode._core.bytes.slices cimport bytes_of, slice_of
+from kvnode._core.codec.field_numbers cimport TAG_EVENT_KV, TAG_EVENT_TYPE, TAG_STAMP_TIME_MS
 
 from kvnode.base.errors import DecodeError, StoreReplacedError, UnavailableError
 from kvnode.base.limits import CLOCK_LEAP_MS, RESPONSE_BYTES_MAX
@@ -272,12 +273,12 @@ cdef class ChangeBuffer:
             kv_put_bytes(&self.kv, kv.p, kv.n)
             kv_put_varint(&self.kv, STAMP << 3 | WIRE_DELIMITED)
             kv_put_u8(&self.kv, <uint8_t>int_field_size(self.time_ms))
-            put_int_field(&self.kv, 0x08, self.time_ms)
+            put_int_field(&self.kv, TAG_STAMP_TIME_MS, self.time_ms)
             kv = kv_slice(self.kv.p, self.kv.n)
         kv_put_u8(&self.events, EVENTS << 3 | WIRE_DELIMITED)
         kv_put_varint(&self.events, int_field_size(change.deleted) + bytes_field_size(kv.n))
-        put_int_field(&self.events, 0x08, change.deleted)
-        put_message_field(&self.events, 0x12, kv.p, kv.n)
+        put_int_field(&self.events, TAG_EVENT_TYPE, change.deleted)
+        put_message_field(&self.events, TAG_EVENT_KV, kv.p, kv.n)
         if self.events.err or self.kv.err:
             raise MemoryError
         return 0

@@ -41,6 +41,17 @@ from kvnode._core.bytes.protobuf_fields cimport (
     put_message_field, read_bool, read_bytes, read_enum, read_int, write_bytes_field,
     write_int_field,
 )
+from kvnode._core.codec.field_numbers cimport (
+    FIELD_PUT_BATCH_PUTS, FIELD_TXN_COMPARE, FIELD_TXN_FAILURE, FIELD_TXN_SUCCESS,
+    TAG_ALARM_RESPONSE_ALARMS, TAG_BATCH_RESPONSE_APPLIED, TAG_BATCH_RESPONSE_FIRST_REVISION,
+    TAG_BATCH_RESPONSE_LAST_REVISION, TAG_BATCH_RESPONSE_REFUSED, TAG_DELETE_RANGE_RESPONSE_DELETED,
+    TAG_DELETE_RANGE_RESPONSE_PREV_KVS, TAG_KEY_VALUE_CREATE_REVISION, TAG_KEY_VALUE_KEY,
+    TAG_KEY_VALUE_LEASE, TAG_KEY_VALUE_MOD_REVISION, TAG_KEY_VALUE_VALUE, TAG_KEY_VALUE_VERSION,
+    TAG_PUT_RESPONSE_PREV_KV, TAG_RANGE_RESPONSE_COUNT, TAG_RANGE_RESPONSE_HEADER,
+    TAG_RANGE_RESPONSE_KVS, TAG_RANGE_RESPONSE_MORE, TAG_RESPONSE_HEADER_CLUSTER_ID,
+    TAG_RESPONSE_HEADER_MEMBER_ID, TAG_RESPONSE_HEADER_RAFT_TERM, TAG_RESPONSE_HEADER_REVISION,
+    TAG_TXN_RESPONSE_SUCCEEDED,
+)
 from kvnode._core.shared.codes cimport (
     CODE_MALFORMED, CODE_NESTED_TOO_DEEP, CODE_OK, CODE_UNAVAILABLE,
 )
@@ -234,11 +245,11 @@ cdef int decode_txn_level(kv_slice body, TxnReq *out, int depth, bint is_copy,
     if depth > txn_depth_max:
         return CODE_NESTED_TOO_DEEP
     while next_field(&f):
-        if delimited_number(&f) == 1:
+        if delimited_number(&f) == FIELD_TXN_COMPARE:
             compares += 1
-        if delimited_number(&f) == 2:
+        if delimited_number(&f) == FIELD_TXN_SUCCESS:
             successes += 1
-        if delimited_number(&f) == 3:
+        if delimited_number(&f) == FIELD_TXN_FAILURE:
             failures += 1
     if f.r.bad:
         return CODE_MALFORMED
@@ -249,13 +260,13 @@ cdef int decode_txn_level(kv_slice body, TxnReq *out, int depth, bint is_copy,
         return CODE_UNAVAILABLE
     f = fields_of(body.p, body.n)
     while code == CODE_OK and next_field(&f):
-        if delimited_number(&f) == 1:
+        if delimited_number(&f) == FIELD_TXN_COMPARE:
             code = decode_compare(f.data, out.compare + out.compare_n)
             out.compare_n += 1
-        elif delimited_number(&f) == 2:
+        elif delimited_number(&f) == FIELD_TXN_SUCCESS:
             code = decode_op(f.data, out.success + out.success_n, depth, is_copy, arena)
             out.success_n += 1
-        elif delimited_number(&f) == 3:
+        elif delimited_number(&f) == FIELD_TXN_FAILURE:
             code = decode_op(f.data, out.failure + out.failure_n, depth, is_copy, arena)
             out.failure_n += 1
     return code
@@ -273,7 +284,7 @@ cdef void batch_iter(BatchIter *it, const uint8_t *p, size_t n) noexcept nogil:
 
 cdef int next_in_batch(BatchIter *it, kv_slice *item) noexcept nogil:
     cdef Fields f = fields_of(it.p, it.end - it.p)
-    cdef int found = next_repeated(&f, 1)
+    cdef int found = next_repeated(&f, FIELD_PUT_BATCH_PUTS)      # the same in a TxnBatch
     it.p = f.r.p
     item[0] = f.data
     return -1 if f.r.bad else found
@@ -288,12 +299,12 @@ cdef size_t kv_size(const KeyValue *kv) noexcept nogil:
 
 
 cdef uint8_t *kv_write(uint8_t *dst, const KeyValue *kv) noexcept nogil:
-    dst = write_bytes_field(dst, 0x0A, kv.key)
-    dst = write_int_field(dst, 0x10, <uint64_t>kv.create_revision)
-    dst = write_int_field(dst, 0x18, <uint64_t>kv.mod_revision)
-    dst = write_int_field(dst, 0x20, <uint64_t>kv.version)
-    dst = write_bytes_field(dst, 0x2A, kv.value)
-    return write_int_field(dst, 0x30, <uint64_t>kv.lease)
+    dst = write_bytes_field(dst, TAG_KEY_VALUE_KEY, kv.key)
+    dst = write_int_field(dst, TAG_KEY_VALUE_CREATE_REVISION, <uint64_t>kv.create_revision)
+    dst = write_int_field(dst, TAG_KEY_VALUE_MOD_REVISION, <uint64_t>kv.mod_revision)
+    dst = write_int_field(dst, TAG_KEY_VALUE_VERSION, <uint64_t>kv.version)
+    dst = write_bytes_field(dst, TAG_KEY_VALUE_VALUE, kv.value)
+    return write_int_field(dst, TAG_KEY_VALUE_LEASE, <uint64_t>kv.lease)
 
 
 cdef size_t header_size(const RespHeader *h) noexcept nogil:
@@ -318,12 +329,12 @@ cdef void insert_header(kv_buf *b, size_t at, const RespHeader *h) noexcept nogi
     cdef uint8_t *d = insert_gap(b, at, n + 2)
     if d == NULL:
         return
-    d[0] = 0x0A
+    d[0] = TAG_RANGE_RESPONSE_HEADER      # the same in every response
     d[1] = <uint8_t>n          # at most 44: one byte
-    d = write_int_field(d + 2, 0x08, h.cluster_id)
-    d = write_int_field(d, 0x10, h.member_id)
-    d = write_int_field(d, 0x18, <uint64_t>h.revision)
-    write_int_field(d, 0x20, h.raft_term)
+    d = write_int_field(d + 2, TAG_RESPONSE_HEADER_CLUSTER_ID, h.cluster_id)
+    d = write_int_field(d, TAG_RESPONSE_HEADER_MEMBER_ID, h.member_id)
+    d = write_int_field(d, TAG_RESPONSE_HEADER_REVISION, <uint64_t>h.revision)
+    write_int_field(d, TAG_RESPONSE_HEADER_RAFT_TERM, h.raft_term)
 
 
 cdef void put_header(kv_buf *b, const RespHeader *h) noexcept nogil:
@@ -333,22 +344,22 @@ cdef void put_header(kv_buf *b, const RespHeader *h) noexcept nogil:
 cdef void put_put_response(kv_buf *b, const RespHeader *h, kv_slice prev_kv) noexcept nogil:
     put_header(b, h)
     if prev_kv.p != NULL:
-        put_message_field(b, 0x12, prev_kv.p, prev_kv.n)
+        put_message_field(b, TAG_PUT_RESPONSE_PREV_KV, prev_kv.p, prev_kv.n)
 
 
 cdef void add_prev_kv(kv_buf *fields, kv_slice raw_kv) noexcept nogil:
-    put_message_field(fields, 0x1A, raw_kv.p, raw_kv.n)
+    put_message_field(fields, TAG_DELETE_RANGE_RESPONSE_PREV_KVS, raw_kv.p, raw_kv.n)
 
 
 cdef void put_delete_response(kv_buf *b, const RespHeader *h, int64_t deleted,
                               const uint8_t *prev_fields, size_t prev_n) noexcept nogil:
     put_header(b, h)
-    put_int_field(b, 0x10, <uint64_t>deleted)
+    put_int_field(b, TAG_DELETE_RANGE_RESPONSE_DELETED, <uint64_t>deleted)
     kv_put_bytes(b, prev_fields, prev_n)
 
 
 cdef void range_add(kv_buf *b, kv_slice raw_kv) noexcept nogil:
-    put_message_field(b, 0x12, raw_kv.p, raw_kv.n)
+    put_message_field(b, TAG_RANGE_RESPONSE_KVS, raw_kv.p, raw_kv.n)
 
 
 cdef int range_add_keys_only(kv_buf *b, kv_slice raw_kv) noexcept nogil:
@@ -356,7 +367,7 @@ cdef int range_add_keys_only(kv_buf *b, kv_slice raw_kv) noexcept nogil:
     if decode_kv(raw_kv.p, raw_kv.n, &kv) != CODE_OK:
         return -1
     kv.value.n = 0
-    kv_put_u8(b, 0x12)
+    kv_put_u8(b, TAG_RANGE_RESPONSE_KVS)
     kv_put_varint(b, kv_size(&kv))
     cdef uint8_t *d = kv_buf_grow(b, kv_size(&kv))
     if d != NULL:
@@ -365,8 +376,8 @@ cdef int range_add_keys_only(kv_buf *b, kv_slice raw_kv) noexcept nogil:
 
 
 cdef void range_finish(kv_buf *b, const RangeReq *r, bint more, int64_t count) noexcept nogil:
-    put_int_field(b, 0x18, 1 if more else 0)
-    put_int_field(b, 0x20, <uint64_t>count)
+    put_int_field(b, TAG_RANGE_RESPONSE_MORE, 1 if more else 0)
+    put_int_field(b, TAG_RANGE_RESPONSE_COUNT, <uint64_t>count)
     if r.time_ms:
         kv_put_varint(b, FIELD_REVISION_AT_TIME << 3)
         kv_put_varint(b, r.revision)
@@ -379,7 +390,7 @@ cdef size_t range_finish_size(const RangeReq *r, bint more, int64_t count) noexc
 
 cdef void txn_begin(kv_buf *b, const RespHeader *h, bint succeeded) noexcept nogil:
     put_header(b, h)
-    put_int_field(b, 0x10, 1 if succeeded else 0)
+    put_int_field(b, TAG_TXN_RESPONSE_SUCCEEDED, 1 if succeeded else 0)
 
 
 cdef size_t op_open(kv_buf *b, int kind) noexcept nogil:
@@ -406,15 +417,15 @@ cdef void op_close(kv_buf *b, int kind, size_t open_at) noexcept nogil:
 
 
 cdef void batch_refuse(kv_buf *b, uint32_t index, uint32_t code) noexcept nogil:
-    put_int_pair(b, 0x12, index, code)
+    put_int_pair(b, TAG_BATCH_RESPONSE_REFUSED, index, code)
 
 
 cdef void batch_finish(kv_buf *b, int64_t first_revision, int64_t last_revision,
                        uint64_t applied) noexcept nogil:
-    put_int_field(b, 0x18, <uint64_t>first_revision)
-    put_int_field(b, 0x20, <uint64_t>last_revision)
-    put_int_field(b, 0x28, applied)
+    put_int_field(b, TAG_BATCH_RESPONSE_FIRST_REVISION, <uint64_t>first_revision)
+    put_int_field(b, TAG_BATCH_RESPONSE_LAST_REVISION, <uint64_t>last_revision)
+    put_int_field(b, TAG_BATCH_RESPONSE_APPLIED, applied)
 
 
 cdef void alarm_add(kv_buf *b, uint64_t member_id, int32_t alarm) noexcept nogil:
-    put_int_pair(b, 0x12, member_id, <uint64_t><int64_t>alarm)
+    put_int_pair(b, TAG_ALARM_RESPONSE_ALARMS, member_id, <uint64_t><int64_t>alarm)

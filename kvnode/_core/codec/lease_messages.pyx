@@ -18,6 +18,11 @@ from kvnode._core.bytes.protobuf_fields cimport (
     Fields, decode_status, fields_of, next_field, next_repeated, put_int_field, put_int_pair,
     put_message_field, read_bool, read_int,
 )
+from kvnode._core.codec.field_numbers cimport (
+    FIELD_LEASE_CHECKPOINT_CHECKPOINTS, TAG_LEASE_GRANT_ID, TAG_LEASE_GRANT_RESPONSE_ID,
+    TAG_LEASE_GRANT_RESPONSE_TTL, TAG_LEASE_GRANT_TTL, TAG_LEASE_LEASES_RESPONSE_LEASES,
+    TAG_LEASE_TIME_TO_LIVE_RESPONSE_GRANTED_TTL, TAG_LEASE_TIME_TO_LIVE_RESPONSE_KEYS,
+)
 from kvnode._core.shared.codes cimport (
     CODE_MALFORMED, CODE_OK, CODE_UNKNOWN_KIND, KIND_LEASE_CHECKPOINT, KIND_LEASE_GRANT,
     KIND_LEASE_REVOKE,
@@ -50,7 +55,7 @@ cdef int decode_lease(const uint8_t *p, size_t n, LeaseReq *out) noexcept nogil:
 
 cdef int next_checkpoint(kv_rd *r, LeaseCheckpoint *out) noexcept nogil:
     cdef Fields f = fields_of(r.p, kv_rd_left(r))
-    if not next_repeated(&f, 1):
+    if not next_repeated(&f, FIELD_LEASE_CHECKPOINT_CHECKPOINTS):
         return -1 if f.r.bad else 0
     r[0] = f.r
     return -1 if decode_int_pair(f.data, &out.id, &out.remaining) else 1
@@ -78,25 +83,25 @@ cdef int lease_grant_complete(const uint8_t *p, size_t n, int64_t new_id, int64_
     if decode_lease_grant(p, n, &req) != CODE_OK:
         return CODE_MALFORMED
     if req.id == 0:
-        put_int_field(added, 0x10, new_id)
+        put_int_field(added, TAG_LEASE_GRANT_ID, new_id)
     if req.ttl < ttl_min:
-        put_int_field(added, 0x08, ttl_min)
+        put_int_field(added, TAG_LEASE_GRANT_TTL, ttl_min)
     return CODE_OK
 
 
 cdef void put_lease_response(kv_buf *b, int64_t id, int64_t ttl) noexcept nogil:
-    put_int_field(b, 0x10, id)
-    put_int_field(b, 0x18, ttl)
+    put_int_field(b, TAG_LEASE_GRANT_RESPONSE_ID, id)
+    put_int_field(b, TAG_LEASE_GRANT_RESPONSE_TTL, ttl)
 
 
 cdef void put_time_to_live(kv_buf *b, int64_t id, int64_t ttl, int64_t granted) noexcept nogil:
     put_lease_response(b, id, ttl)
-    put_int_field(b, 0x20, granted)
+    put_int_field(b, TAG_LEASE_TIME_TO_LIVE_RESPONSE_GRANTED_TTL, granted)
 
 
 cdef void put_lease_key(kv_buf *b, kv_slice key) noexcept nogil:
-    put_message_field(b, 0x2A, key.p, key.n)
+    put_message_field(b, TAG_LEASE_TIME_TO_LIVE_RESPONSE_KEYS, key.p, key.n)
 
 
 cdef void put_lease_status(kv_buf *b, int64_t id) noexcept nogil:
-    put_int_pair(b, 0x12, id, 0)
+    put_int_pair(b, TAG_LEASE_LEASES_RESPONSE_LEASES, id, 0)

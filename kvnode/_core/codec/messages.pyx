@@ -12,6 +12,17 @@ from kvnode._core.bytes.protobuf_fields cimport (
     put_int_field, put_int_pair, put_message_field,
 )
 from kvnode._core.bytes.slices cimport bytes_of, empty_buf, slice_of, take_bytes
+from kvnode._core.codec.field_numbers cimport (
+    TAG_COMPARE_KEY, TAG_COMPARE_RESULT, TAG_COMPARE_TARGET, TAG_COMPARE_VALUE,
+    TAG_DELETE_RANGE_KEY, TAG_DELETE_RANGE_PREV_KV, TAG_DELETE_RANGE_RANGE_END,
+    TAG_LEASE_CHECKPOINT_CHECKPOINTS, TAG_LEASE_TIME_TO_LIVE_ID, TAG_LEASE_TIME_TO_LIVE_KEYS,
+    TAG_PUT_BATCH_PUTS, TAG_PUT_IGNORE_LEASE, TAG_PUT_IGNORE_VALUE, TAG_PUT_KEY, TAG_PUT_LEASE,
+    TAG_PUT_PREV_KV, TAG_PUT_VALUE, TAG_RANGE_COUNT_ONLY, TAG_RANGE_KEY, TAG_RANGE_KEYS_ONLY,
+    TAG_RANGE_LIMIT, TAG_RANGE_MAX_CREATE_REVISION, TAG_RANGE_MAX_MOD_REVISION,
+    TAG_RANGE_MIN_CREATE_REVISION, TAG_RANGE_MIN_MOD_REVISION, TAG_RANGE_RANGE_END,
+    TAG_RANGE_REVISION, TAG_RANGE_SERIALIZABLE, TAG_RANGE_SORT_ORDER, TAG_RANGE_SORT_TARGET,
+    TAG_TXN_COMPARE, TAG_TXN_FAILURE, TAG_TXN_SUCCESS,
+)
 from kvnode._core.codec.kv_messages cimport TARGET_VALUE, UNION_VERSION
 
 from kvnode.base.errors import DecodeError
@@ -38,20 +49,20 @@ def encode_put(bytes key not None, bytes value not None, int64_t lease=0, bint p
                bint ignore_value=False, bint ignore_lease=False):
     """Encodes a PutRequest."""
     cdef kv_buf b = empty_buf()
-    put_bytes_field(&b, 0x0A, slice_of(key))
-    put_bytes_field(&b, 0x12, slice_of(value))
-    put_int_field(&b, 0x18, <uint64_t>lease)
-    put_int_field(&b, 0x20, prev_kv)
-    put_int_field(&b, 0x28, ignore_value)
-    put_int_field(&b, 0x30, ignore_lease)
+    put_bytes_field(&b, TAG_PUT_KEY, slice_of(key))
+    put_bytes_field(&b, TAG_PUT_VALUE, slice_of(value))
+    put_int_field(&b, TAG_PUT_LEASE, <uint64_t>lease)
+    put_int_field(&b, TAG_PUT_PREV_KV, prev_kv)
+    put_int_field(&b, TAG_PUT_IGNORE_VALUE, ignore_value)
+    put_int_field(&b, TAG_PUT_IGNORE_LEASE, ignore_lease)
     return take_bytes(&b)
 
 
 def encode_lease(int64_t id, bint keys=False):
     """Encodes a LeaseRevokeRequest, LeaseKeepAliveRequest or LeaseTimeToLiveRequest."""
     cdef kv_buf b = empty_buf()
-    put_int_field(&b, 0x08, <uint64_t>id)
-    put_int_field(&b, 0x10, keys)
+    put_int_field(&b, TAG_LEASE_TIME_TO_LIVE_ID, <uint64_t>id)
+    put_int_field(&b, TAG_LEASE_TIME_TO_LIVE_KEYS, keys)
     return take_bytes(&b)
 
 
@@ -59,7 +70,7 @@ def encode_checkpoints(points):
     """Encodes a LeaseCheckpointRequest from (id, remaining seconds) pairs."""
     cdef kv_buf b = empty_buf()
     for id, remaining in points:
-        put_int_pair(&b, 0x0A, <int64_t>id, <int64_t>remaining)
+        put_int_pair(&b, TAG_LEASE_CHECKPOINT_CHECKPOINTS, <int64_t>id, <int64_t>remaining)
     return take_bytes(&b)
 
 
@@ -70,28 +81,28 @@ def encode_range(bytes key not None, bytes range_end not None=b"", int64_t limit
                  int64_t max_create_revision=0):
     """Encodes a RangeRequest."""
     cdef kv_buf b = empty_buf()
-    put_bytes_field(&b, 0x0A, slice_of(key))
-    put_bytes_field(&b, 0x12, slice_of(range_end))
-    put_int_field(&b, 0x18, <uint64_t>limit)
-    put_int_field(&b, 0x20, <uint64_t>revision)
-    put_int_field(&b, 0x28, <uint64_t><int64_t>sort_order)
-    put_int_field(&b, 0x30, <uint64_t><int64_t>sort_target)
-    put_int_field(&b, 0x38, serializable)
-    put_int_field(&b, 0x40, keys_only)
-    put_int_field(&b, 0x48, count_only)
-    put_int_field(&b, 0x50, <uint64_t>min_mod_revision)
-    put_int_field(&b, 0x58, <uint64_t>max_mod_revision)
-    put_int_field(&b, 0x60, <uint64_t>min_create_revision)
-    put_int_field(&b, 0x68, <uint64_t>max_create_revision)
+    put_bytes_field(&b, TAG_RANGE_KEY, slice_of(key))
+    put_bytes_field(&b, TAG_RANGE_RANGE_END, slice_of(range_end))
+    put_int_field(&b, TAG_RANGE_LIMIT, <uint64_t>limit)
+    put_int_field(&b, TAG_RANGE_REVISION, <uint64_t>revision)
+    put_int_field(&b, TAG_RANGE_SORT_ORDER, <uint64_t><int64_t>sort_order)
+    put_int_field(&b, TAG_RANGE_SORT_TARGET, <uint64_t><int64_t>sort_target)
+    put_int_field(&b, TAG_RANGE_SERIALIZABLE, serializable)
+    put_int_field(&b, TAG_RANGE_KEYS_ONLY, keys_only)
+    put_int_field(&b, TAG_RANGE_COUNT_ONLY, count_only)
+    put_int_field(&b, TAG_RANGE_MIN_MOD_REVISION, <uint64_t>min_mod_revision)
+    put_int_field(&b, TAG_RANGE_MAX_MOD_REVISION, <uint64_t>max_mod_revision)
+    put_int_field(&b, TAG_RANGE_MIN_CREATE_REVISION, <uint64_t>min_create_revision)
+    put_int_field(&b, TAG_RANGE_MAX_CREATE_REVISION, <uint64_t>max_create_revision)
     return take_bytes(&b)
 
 
 def encode_delete_range(bytes key not None, bytes range_end not None=b"", bint prev_kv=False):
     """Encodes a DeleteRangeRequest."""
     cdef kv_buf b = empty_buf()
-    put_bytes_field(&b, 0x0A, slice_of(key))
-    put_bytes_field(&b, 0x12, slice_of(range_end))
-    put_int_field(&b, 0x18, prev_kv)
+    put_bytes_field(&b, TAG_DELETE_RANGE_KEY, slice_of(key))
+    put_bytes_field(&b, TAG_DELETE_RANGE_RANGE_END, slice_of(range_end))
+    put_int_field(&b, TAG_DELETE_RANGE_PREV_KV, prev_kv)
     return take_bytes(&b)
 
 
@@ -100,12 +111,12 @@ def encode_compare(bytes key not None, int result, int target, operand=None,
     """Encodes a Compare. `operand` is an int, or bytes if the target is VALUE. None leaves it
     unset, which compares with 0 or an empty value."""
     cdef kv_buf b = empty_buf()
-    put_int_field(&b, 0x08, <uint64_t><int64_t>result)
-    put_int_field(&b, 0x10, <uint64_t><int64_t>target)
-    put_bytes_field(&b, 0x1A, slice_of(key))
+    put_int_field(&b, TAG_COMPARE_RESULT, <uint64_t><int64_t>result)
+    put_int_field(&b, TAG_COMPARE_TARGET, <uint64_t><int64_t>target)
+    put_bytes_field(&b, TAG_COMPARE_KEY, slice_of(key))
     # A member of a oneof is written even when it is zero.
     if operand is not None and target == TARGET_VALUE:
-        put_message_field(&b, 0x3A, <bytes?>operand, len(operand))
+        put_message_field(&b, TAG_COMPARE_VALUE, <bytes?>operand, len(operand))
     elif operand is not None:
         kv_put_u8(&b, (UNION_VERSION + target) << 3)
         kv_put_varint(&b, <int64_t>operand)
@@ -127,7 +138,7 @@ def encode_txn(compare=(), success=(), failure=()):
     cdef kv_buf b = empty_buf()
     cdef uint8_t tag
     try:
-        for tag, items in ((0x0A, compare), (0x12, success), (0x1A, failure)):
+        for tag, items in ((TAG_TXN_COMPARE, compare), (TAG_TXN_SUCCESS, success), (TAG_TXN_FAILURE, failure)):
             for item in items:
                 put_message_field(&b, tag, <bytes?>item, len(item))
         return take_bytes(&b)
@@ -158,8 +169,8 @@ def encode_put_batch(keys, values):
             raise TypeError("keys and values must be bytes")
         key = slice_of(<bytes>key_list[i])
         value = slice_of(<bytes>value_list[i])
-        kv_put_u8(&b, 0x0A)
+        kv_put_u8(&b, TAG_PUT_BATCH_PUTS)
         kv_put_varint(&b, bytes_field_size(key.n) + bytes_field_size(value.n))
-        put_bytes_field(&b, 0x0A, key)
-        put_bytes_field(&b, 0x12, value)
+        put_bytes_field(&b, TAG_PUT_KEY, key)
+        put_bytes_field(&b, TAG_PUT_VALUE, value)
     return take_bytes(&b)

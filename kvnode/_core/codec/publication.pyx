@@ -15,6 +15,7 @@ from kvnode._core.bytes.protobuf_fields cimport (
     fields_of, next_field, next_repeated, next_slice, next_tag, read_bool, read_bytes, read_int,
     skip_field,
 )
+from kvnode._core.codec.field_numbers cimport FIELD_KEY_PATTERN_PARTS
 from kvnode._core.codec.kv_messages cimport decode_put
 from kvnode._core.codec.stamp_messages cimport check_message
 from kvnode._core.shared.codes cimport CODE_OK, CODE_TOO_MANY_OPS, CODE_TOO_MUCH_WORK
@@ -67,7 +68,7 @@ cdef int add_pattern(kv_slice body, Publication *out) noexcept nogil:
         return CODE_TOO_MANY_OPS
     cdef KeyPattern *pattern = &out.excluded[out.excluded_n]
     pattern.parts_n = 0
-    while next_repeated(&f, 1):
+    while next_repeated(&f, FIELD_KEY_PATTERN_PARTS):
         if pattern.parts_n == PATTERN_PARTS_MAX:
             return CODE_TOO_MANY_OPS
         pattern.parts[pattern.parts_n] = f.data

@@ -9,6 +9,7 @@ a compare and an operation are one step each. A write is checked again at every 
 
 from kvnode._core.bytes.buf cimport kv_arena_reset, kv_slice, kv_slice_cmp
 from kvnode._core.bytes.protobuf_fields cimport Fields, decode_status, fields_of, next_repeated
+from kvnode._core.codec.field_numbers cimport FIELD_PUT_BATCH_PUTS, FIELD_TXN_BATCH_TXNS
 from kvnode._core.codec.kv_messages cimport (
     AlarmReq, CompactReq, OP_DELETE_RANGE, OP_PUT, OP_RANGE, OP_TXN, Op, SORT_BY_KEY,
     SORT_BY_VALUE, SORT_DESCEND, SORT_NONE, SessionReq, decode_alarm, decode_compact,
@@ -143,7 +144,7 @@ cdef int check_txn_batch(const uint8_t *p, size_t n, int64_t max_ops, size_t max
     cdef TxnReq txn
     cdef int code, limit_code = CODE_OK
     cdef size_t steps = 0
-    while next_repeated(&f, 1):
+    while next_repeated(&f, FIELD_TXN_BATCH_TXNS):
         if f.data.n > max_bytes:
             return CODE_REQUEST_TOO_LARGE
         kv_arena_reset(arena)
@@ -166,7 +167,7 @@ cdef int check_put_batch(const uint8_t *p, size_t n) noexcept nogil:
     cdef PutReq put
     cdef int code = CODE_OK
     cdef size_t steps = 0
-    while code == CODE_OK and next_repeated(&f, 1):
+    while code == CODE_OK and next_repeated(&f, FIELD_PUT_BATCH_PUTS):
         steps += 1
         code = CODE_TOO_MUCH_WORK if steps > steps_max else decode_put(f.data.p, f.data.n, &put)
     return code or decode_status(&f)

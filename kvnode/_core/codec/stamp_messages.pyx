@@ -18,6 +18,9 @@ from kvnode._core.bytes.protobuf_fields cimport (
     WIRE_DELIMITED, Fields, bytes_field_size, decode_status, fields_of, int_field_size, next_field,
     put_bytes_field, put_int_field, read_bytes, read_enum, read_int,
 )
+from kvnode._core.codec.field_numbers cimport (
+    TAG_STAMP_AUTHOR, TAG_STAMP_KIND, TAG_STAMP_MESSAGE, TAG_STAMP_TIME_MS,
+)
 from kvnode._core.shared.codes cimport CODE_MALFORMED, CODE_MESSAGE_TOO_LONG, CODE_OK
 
 from kvnode.base.limits import MESSAGE_BYTES_MAX, NAME_BYTES_MAX
@@ -93,10 +96,10 @@ cdef int decode_stamp(kv_slice body, StampMessage *out) noexcept nogil:
 
 
 cdef void put_stamp(kv_buf *b, const StampMessage *s) noexcept nogil:
-    put_int_field(b, 0x08, s.time_ms)
-    put_bytes_field(b, 0x12, s.author)
-    put_int_field(b, 0x18, s.kind)
-    put_bytes_field(b, 0x22, s.message)
+    put_int_field(b, TAG_STAMP_TIME_MS, s.time_ms)
+    put_bytes_field(b, TAG_STAMP_AUTHOR, s.author)
+    put_int_field(b, TAG_STAMP_KIND, s.kind)
+    put_bytes_field(b, TAG_STAMP_MESSAGE, s.message)
 
 
 cdef void put_stamp_field(kv_buf *b, const StampMessage *s) noexcept nogil:

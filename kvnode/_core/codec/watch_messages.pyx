@@ -23,6 +23,12 @@ from kvnode._core.bytes.protobuf_fields cimport (
     Fields, decode_status, delimited_number, fields_of, next_field, put_bytes_field, put_int_field,
     put_message_field, read_bool, read_bytes, read_int,
 )
+from kvnode._core.codec.field_numbers cimport (
+    FIELD_WATCH_CREATE_FILTERS, TAG_EVENT_KV, TAG_EVENT_PREV_KV, TAG_EVENT_TYPE,
+    TAG_WATCH_RESPONSE_CANCELED, TAG_WATCH_RESPONSE_CANCEL_REASON,
+    TAG_WATCH_RESPONSE_COMPACT_REVISION, TAG_WATCH_RESPONSE_CREATED, TAG_WATCH_RESPONSE_EVENTS,
+    TAG_WATCH_RESPONSE_FRAGMENT, TAG_WATCH_RESPONSE_WATCH_ID,
+)
 from kvnode._core.codec.kv_messages cimport put_header
 from kvnode._core.shared.codes cimport CODE_MALFORMED, CODE_OK
 
@@ -45,9 +51,9 @@ cdef void read_create_field(Fields *f, WatchReq *out) noexcept nogil:
     read_int(f, 7, &out.watch_id)
     read_bool(f, 8, &out.fragment)
     read_bool(f, 1000, &out.stamps)
-    if f.tag == 5 << 3:
+    if f.tag == FIELD_WATCH_CREATE_FILTERS << 3:
         add_filter(out, f.value)
-    elif delimited_number(f) == 5:
+    elif delimited_number(f) == FIELD_WATCH_CREATE_FILTERS:
         packed = kv_rd(f.data.p, f.data.p + f.data.n, 0)
         while packed.p < packed.end:
             add_filter(out, kv_get_varint(&packed))
@@ -78,13 +84,13 @@ cdef int decode_watch(const uint8_t *p, size_t n, WatchReq *out) noexcept nogil:
 
 cdef void put_watch_head(kv_buf *b, const RespHeader *h, const WatchHead *w) noexcept nogil:
     put_header(b, h)
-    put_int_field(b, 0x10, <uint64_t>w.watch_id)
-    put_int_field(b, 0x18, w.created != 0)
-    put_int_field(b, 0x20, w.canceled != 0)
-    put_int_field(b, 0x28, <uint64_t>w.compact_revision)
+    put_int_field(b, TAG_WATCH_RESPONSE_WATCH_ID, <uint64_t>w.watch_id)
+    put_int_field(b, TAG_WATCH_RESPONSE_CREATED, w.created != 0)
+    put_int_field(b, TAG_WATCH_RESPONSE_CANCELED, w.canceled != 0)
+    put_int_field(b, TAG_WATCH_RESPONSE_COMPACT_REVISION, <uint64_t>w.compact_revision)
     if w.reason.p != NULL:
-        put_bytes_field(b, 0x32, w.reason)
-    put_int_field(b, 0x38, w.fragment != 0)
+        put_bytes_field(b, TAG_WATCH_RESPONSE_CANCEL_REASON, w.reason)
+    put_int_field(b, TAG_WATCH_RESPONSE_FRAGMENT, w.fragment != 0)
 
 
 cdef void put_watch_event(kv_buf *b, bint deleted, kv_slice kv, kv_slice prev) noexcept nogil:
@@ -93,9 +99,9 @@ cdef void put_watch_event(kv_buf *b, bint deleted, kv_slice kv, kv_slice prev) n
         n += 2
     if prev.p != NULL:
         n += 1 + kv_varint_size(prev.n) + prev.n
-    kv_put_u8(b, 0x5A)
+    kv_put_u8(b, TAG_WATCH_RESPONSE_EVENTS)
     kv_put_varint(b, n)
-    put_int_field(b, 0x08, deleted != 0)
-    put_message_field(b, 0x12, kv.p, kv.n)
+    put_int_field(b, TAG_EVENT_TYPE, deleted != 0)
+    put_message_field(b, TAG_EVENT_KV, kv.p, kv.n)
     if prev.p != NULL:
-        put_message_field(b, 0x1A, prev.p, prev.n)
+        put_message_field(b, TAG_EVENT_PREV_KV, prev.p, prev.n)

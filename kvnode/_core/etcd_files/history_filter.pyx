@@ -21,6 +21,7 @@ from kvnode._core.bytes.protobuf_fields cimport (
 )
 from kvnode._core.bytes.slices cimport bytes_of, slice_of
 from kvnode._core.codec.changes cimport Change, next_change
+from kvnode._core.codec.field_numbers cimport TAG_EVENT_KV, TAG_EVENT_TYPE
 from kvnode._core.codec.kv_messages cimport KeyValue, decode_kv
 from kvnode._core.codec.stamp_messages cimport stamp_of_kv
 from kvnode._core.etcd_files.bolt_reader cimport BoltReader, Walk
@@ -102,8 +103,8 @@ cdef class HistoryFilter:
             kv_put_bytes(&self.kv, stamp.p, stamp.n)
         kv_put_varint(&self.events, EVENTS << 3 | WIRE_DELIMITED)
         kv_put_varint(&self.events, int_field_size(change.deleted) + bytes_field_size(self.kv.n))
-        put_int_field(&self.events, 0x08, change.deleted)
-        put_message_field(&self.events, 0x12, self.kv.p, self.kv.n)
+        put_int_field(&self.events, TAG_EVENT_TYPE, change.deleted)
+        put_message_field(&self.events, TAG_EVENT_KV, self.kv.p, self.kv.n)
         if self.events.err or self.kv.err:
             raise MemoryError
         return 0

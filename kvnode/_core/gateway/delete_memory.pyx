@@ -16,6 +16,7 @@ from libc.string cimport memset
 
 from kvnode._core.bytes.buf cimport kv_arena_reset, kv_buf
 from kvnode._core.bytes.protobuf_fields cimport Fields, fields_of, next_repeated
+from kvnode._core.codec.field_numbers cimport FIELD_TXN_BATCH_TXNS
 from kvnode._core.codec.kv_messages cimport (
     OP_DELETE_RANGE, OP_TXN, DeleteReq, Op, RangeReq, TxnReq, decode_delete_range, decode_txn,
 )
@@ -138,6 +139,6 @@ cdef uint64_t delete_memory(RangeReader reader, int kind, kv_slice body, uint64_
     elif kind == KIND_TXN:
         size = of_encoded_txn(&e, body, arena)
     elif kind == KIND_TXN_BATCH:
-        while next_repeated(&items, 1):
+        while next_repeated(&items, FIELD_TXN_BATCH_TXNS):
             size += of_encoded_txn(&e, items.data, arena)
     return size

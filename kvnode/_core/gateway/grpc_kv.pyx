@@ -15,6 +15,7 @@ from libc.stdint cimport uint8_t, uint64_t
 from kvnode._core.bytes.buf cimport (
     kv_buf, kv_get_varint, kv_put_bytes, kv_rd, kv_rd_init, kv_rd_left,
 )
+from kvnode._core.codec.field_numbers cimport TAG_RESPONSE_HEADER_REVISION
 from kvnode._core.codec.request_checks cimport check_range
 from kvnode._core.codec.kv_messages cimport RangeReq, decode_range
 from kvnode._core.gateway.proposer cimport Proposer
@@ -54,7 +55,7 @@ cdef bytes applied_text(int kind, const uint8_t *p, size_t n):
         tag = kv_get_varint(&r)
         fields[tag] = kv_get_varint(&r)      # the header's length is followed by its own varints
     succeeded = n > 2 + <size_t> p[1] if kind == KIND_TXN and n > 1 else None
-    return str(AppliedError(fields.get(0x18, 0), succeeded)).encode()
+    return str(AppliedError(fields.get(TAG_RESPONSE_HEADER_REVISION, 0), succeeded)).encode()
 
 
 cdef class GrpcResponseWriter(ResponseWriter):

@@ -30,6 +30,7 @@ from kvnode._core.bytes.buf cimport (
     kv_buf_clear, kv_buf_free, kv_buf_trim, kv_put_bytes, kv_put_varint, kv_slice, kv_varint_size,
 )
 from kvnode._core.codec.envelope cimport STATE_EXECUTED
+from kvnode._core.codec.field_numbers cimport TAG_RANGE_STREAM_RESPONSE_RANGE_RESPONSE
 from kvnode._core.codec.kv_messages cimport decode_range, header_size, put_header, range_finish
 from kvnode._core.admission.memory_accounts cimport MemoryAccounts
 from kvnode._core.gateway.responses cimport call_of
@@ -387,7 +388,7 @@ cdef class LongReads:
         if r.mode == LONG_STREAM:
             if r.last:
                 inner += 2 + header_size(&r.head)
-            kv_put_varint(&r.out, 0x0A)
+            kv_put_varint(&r.out, TAG_RANGE_STREAM_RESPONSE_RANGE_RESPONSE)
             kv_put_varint(&r.out, inner)
         r.left = r.out.n + inner
         if self.refuse_large(r, r.left):

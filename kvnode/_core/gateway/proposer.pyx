@@ -42,6 +42,7 @@ from kvnode._core.codec.envelope cimport (
     env_open_group, env_put_request, env_read_head, env_requests, env_set_groups, res_next,
     res_next_group, res_results,
 )
+from kvnode._core.codec.field_numbers cimport TAG_TXN_RESPONSE_SUCCEEDED
 from kvnode._core.codec.publication cimport Publication, decode_publication
 from kvnode._core.codec.request_checks cimport Shape, check_range, inspect_request
 from kvnode._core.codec.kv_messages cimport (
@@ -145,7 +146,7 @@ cdef cpp_bool has_waited_longer(Account *a, Account *b) noexcept nogil:
 cdef size_t summary_bytes(const uint8_t *p, size_t n) noexcept nogil:
     """Returns how much of a response goes with APPLIED: its header and `succeeded`."""
     cdef size_t size = min(n, 2 + <size_t> p[1]) if n > 1 else 0      # a header is under 128 bytes
-    if size + 2 <= n and p[size] == 0x10 and p[size + 1] == 1:
+    if size + 2 <= n and p[size] == TAG_TXN_RESPONSE_SUCCEEDED and p[size + 1] == 1:
         size += 2
     return size
 

@@ -18,6 +18,7 @@ from libcpp.algorithm cimport swap
 
 from kvnode._core.bytes.buf cimport kv_buf_free, kv_buf_trim, kv_put_bytes
 from kvnode._core.bytes.protobuf_fields cimport put_int_field
+from kvnode._core.codec.field_numbers cimport TAG_RANGE_REVISION
 from kvnode._core.codec.kv_messages cimport decode_range
 from kvnode._core.admission.memory_accounts cimport Account
 from kvnode._core.gateway.long_reads cimport read_code, read_slice
@@ -220,7 +221,7 @@ cdef class ReadQueue:
         if code == CODE_OK:
             kv_buf_trim(&self.resolved, 1 << 16)
             kv_put_bytes(&self.resolved, body.p, body.n)
-            put_int_field(&self.resolved, 0x20, req.revision)
+            put_int_field(&self.resolved, TAG_RANGE_REVISION, req.revision)
             if self.resolved.err:
                 raise MemoryError
             body[0] = kv_slice(self.resolved.p, self.resolved.n)

@@ -4,6 +4,9 @@ from libc.stdint cimport int64_t, uint64_t
 
 from kvnode._core.bytes.buf cimport kv_buf, kv_slice
 from kvnode._core.bytes.protobuf_fields cimport Fields, fields_of, next_field, read_bytes, read_int
+from kvnode._core.codec.field_numbers cimport (
+    FIELD_RANGE_RESPONSE_HEADER, FIELD_RESPONSE_HEADER_REVISION,
+)
 from kvnode._core.loadgen.history cimport History
 from kvnode._core.loadgen.model cimport Fact, Model
 
@@ -47,7 +50,8 @@ cdef inline int64_t int_at(kv_slice message, int number) noexcept:
 
 
 cdef inline int64_t header_revision(kv_slice response) noexcept:
-    return int_at(bytes_at(response, 1), 3)
+    cdef kv_slice header = bytes_at(response, FIELD_RANGE_RESPONSE_HEADER)    # as in every response
+    return int_at(header, FIELD_RESPONSE_HEADER_REVISION)
 
 
 cdef inline kv_slice whole(bytes data):

@@ -19,6 +19,9 @@ from kvnode._core.bytes.buf cimport (
     kv_load_u64, kv_put_bytes, kv_put_u8, kv_put_varint, kv_slice_cmp,
 )
 from kvnode._core.bytes.protobuf_fields cimport next_repeated, put_bytes_field, put_int_field
+from kvnode._core.codec.field_numbers cimport (
+    FIELD_RANGE_RESPONSE_KVS, TAG_PUT_KEY, TAG_PUT_LEASE, TAG_PUT_VALUE,
+)
 
 import numpy as np
 
@@ -80,7 +83,7 @@ cdef class KeySet:
         cdef int64_t index
         for response in responses:
             f = fields_of(<bytes?> response, len(response))
-            while next_repeated(&f, 2):
+            while next_repeated(&f, FIELD_RANGE_RESPONSE_KVS):
                 record = decode_record(f.data)
                 index = self.index_of(record.key)
                 if index >= 0:
@@ -104,7 +107,7 @@ cdef class KeySet:
             if revision < self.history.revision:
                 return OLD_READ
             f = fields_of(<bytes?> response, len(response))
-            while next_repeated(&f, 2):
+            while next_repeated(&f, FIELD_RANGE_RESPONSE_KVS):
                 record = decode_record(f.data)
                 fact = self.fact_of(record)
                 if problem := (self.check_record(record, fact.index, revision, False)
@@ -155,13 +158,13 @@ cdef class KeySet:
         cdef size_t stamp_bytes = STAMP_BYTES
         if size < STAMP_BYTES:
             stamp = stamp_bytes = 0
-        put_bytes_field(out, 0x0A, self.key(index))
-        kv_put_u8(out, 0x12)
+        put_bytes_field(out, TAG_PUT_KEY, self.key(index))
+        kv_put_u8(out, TAG_PUT_VALUE)
         kv_put_varint(out, size)
         kv_put_bytes(out, &stamp, stamp_bytes)
         kv_put_bytes(out, noise + noise_offset(scatter(index), stamp, size), size - stamp_bytes)
         if self.leases:
-            put_int_field(out, 0x18, self.leases[index % len(self.leases)])
+            put_int_field(out, TAG_PUT_LEASE, self.leases[index % len(self.leases)])
 
     cdef uint64_t checksum_of(self, uint64_t id, int64_t revision, int64_t stamp) noexcept:
         """Returns what a change adds to a checksum. `stamp` is 0 for a delete."""

@@ -19,6 +19,15 @@ from kvnode._core.bytes.protobuf_fields cimport (
     Fields, bytes_field_size, fields_of, next_repeated, put_bytes_field, put_int_field,
     put_message_field,
 )
+from kvnode._core.codec.field_numbers cimport (
+    FIELD_DELETE_RANGE_RESPONSE_DELETED, FIELD_LEASE_GRANT_RESPONSE_ID,
+    FIELD_LEASE_GRANT_RESPONSE_TTL, FIELD_RANGE_RESPONSE_COUNT, FIELD_RANGE_RESPONSE_KVS,
+    FIELD_RANGE_RESPONSE_MORE, FIELD_RESPONSE_OP_RESPONSE_RANGE, FIELD_TXN_RESPONSE_RESPONSES,
+    FIELD_TXN_RESPONSE_SUCCEEDED, TAG_COMPACTION_PHYSICAL, TAG_COMPACTION_REVISION, TAG_COMPARE_KEY,
+    TAG_COMPARE_MOD_REVISION, TAG_COMPARE_TARGET, TAG_DELETE_RANGE_KEY, TAG_LEASE_GRANT_TTL,
+    TAG_LEASE_REVOKE_ID, TAG_RANGE_COUNT_ONLY, TAG_RANGE_KEY, TAG_RANGE_KEYS_ONLY, TAG_RANGE_LIMIT,
+    TAG_RANGE_RANGE_END, TAG_RANGE_REVISION, TAG_RANGE_SERIALIZABLE,
+)
 from kvnode._core.loadgen.history cimport Read, Write, new_read
 from kvnode._core.loadgen.key_set cimport (
     Record, bytes_at, decode_record, header_revision, int_at, whole,
@@ -71,7 +80,7 @@ cdef void move_operation(kv_buf *body, uint8_t branch, uint8_t tag, kv_buf *part
 cdef int64_t count_records(kv_slice response) noexcept:
     cdef Fields f = fields_of(response.p, response.n)
     cdef int64_t count = 0
-    while next_repeated(&f, 2):
+    while next_repeated(&f, FIELD_RANGE_RESPONSE_KVS):
         count += 1
     return count
 
@@ -164,18 +173,18 @@ cdef class Request:
             self.encode_range(body)
         elif self.action == COMPACT and self.probing:
             self.kind = KIND_RANGE
-            put_bytes_field(body, 0x0A, whole(self.keys.prefix))
-            put_int_field(body, 0x20, self.revision - 1)
+            put_bytes_field(body, TAG_RANGE_KEY, whole(self.keys.prefix))
+            put_int_field(body, TAG_RANGE_REVISION, self.revision - 1)
         elif self.action == COMPACT:
             self.kind = KIND_COMPACT
-            put_int_field(body, 0x08, self.revision)
-            put_int_field(body, 0x10, self.template.physical)
+            put_int_field(body, TAG_COMPACTION_REVISION, self.revision)
+            put_int_field(body, TAG_COMPACTION_PHYSICAL, self.template.physical)
         elif self.action == GRANT:
             self.kind = KIND_LEASE_GRANT
-            put_int_field(body, 0x08, GRANT_SECONDS)
+            put_int_field(body, TAG_LEASE_GRANT_TTL, GRANT_SECONDS)
         else:
             self.kind = KIND_LEASE_REVOKE if self.action == REVOKE else KIND_LEASE_KEEP_ALIVE
-            put_int_field(body, 0x08, self.lease)
+            put_int_field(body, TAG_LEASE_REVOKE_ID, self.lease)
         if body.err:
             raise MemoryError
         self.end()
@@ -192,34 +201,34 @@ cdef class Request:
     cdef int encode_txn(self, kv_buf *body, kv_buf *part) except -1:
         cdef int64_t index
         if self.action != BATCH:
-            put_int_field(part, 0x10, COMPARE_MOD)
-            put_bytes_field(part, 0x1A, self.keys.key(self.index))
-            kv_put_u8(part, 0x30)      # written even if it is 0
+            put_int_field(part, TAG_COMPARE_TARGET, COMPARE_MOD)
+            put_bytes_field(part, TAG_COMPARE_KEY, self.keys.key(self.index))
+            kv_put_u8(part, TAG_COMPARE_MOD_REVISION)      # written even if it is 0
             kv_put_varint(part, self.revision)
             put_message_field(body, COMPARE, part.p, part.n)
             kv_buf_clear(part)
         if self.action == DELETE:
-            put_bytes_field(part, 0x0A, self.keys.key(self.index))
+            put_bytes_field(part, TAG_DELETE_RANGE_KEY, self.keys.key(self.index))
             move_operation(body, THEN, OP_DELETE, part)
         else:
             for index in range(self.index, self.index + self.key_count):
                 self.keys.encode_put(part, index, self.planned, self.random)
                 move_operation(body, THEN, OP_PUT, part)
         if self.action != BATCH:
-            put_bytes_field(part, 0x0A, self.keys.key(self.index))
+            put_bytes_field(part, TAG_RANGE_KEY, self.keys.key(self.index))
             move_operation(body, OTHERWISE, OP_RANGE, part)
 
     cdef int encode_range(self, kv_buf *body) except -1:
         if self.start is None:
-            put_bytes_field(body, 0x0A, self.keys.key(self.index))
+            put_bytes_field(body, TAG_RANGE_KEY, self.keys.key(self.index))
         else:
-            put_bytes_field(body, 0x0A, whole(self.start))
-            put_bytes_field(body, 0x12, whole(self.keys.end))
-            put_int_field(body, 0x18, self.limit())
-            put_int_field(body, 0x20, self.revision if self.action == LIST else 0)
-        put_int_field(body, 0x38, self.template.serializable)
-        put_int_field(body, 0x40, self.template.keys_only)
-        put_int_field(body, 0x48, self.action == COUNT)
+            put_bytes_field(body, TAG_RANGE_KEY, whole(self.start))
+            put_bytes_field(body, TAG_RANGE_RANGE_END, whole(self.keys.end))
+            put_int_field(body, TAG_RANGE_LIMIT, self.limit())
+            put_int_field(body, TAG_RANGE_REVISION, self.revision if self.action == LIST else 0)
+        put_int_field(body, TAG_RANGE_SERIALIZABLE, self.template.serializable)
+        put_int_field(body, TAG_RANGE_KEYS_ONLY, self.template.keys_only)
+        put_int_field(body, TAG_RANGE_COUNT_ONLY, self.action == COUNT)
 
     cdef int64_t limit(self) noexcept:
         cdef int64_t least = self.template.limit_min
@@ -271,7 +280,7 @@ cdef class Request:
                 self.keys.model.add_unknown(index, self.action == DELETE, 1)
 
     cdef int on_lease(self, kv_slice response) except -1:
-        cdef int64_t lease = int_at(response, 2), seconds = int_at(response, 3)
+        cdef int64_t lease = int_at(response, FIELD_LEASE_GRANT_RESPONSE_ID), seconds = int_at(response, FIELD_LEASE_GRANT_RESPONSE_TTL)
         if self.keys.verify:
             self.keys.history.checked.leases += 1
         if self.action == GRANT:
@@ -302,9 +311,9 @@ cdef class Request:
             self.on_unknown_outcome()
             return self.wrong(problem)
         self.probing = False
-        if compares and not int_at(response, 2):
-            otherwise = bytes_at(bytes_at(response, 3), 1)
-            self.revision = decode_record(bytes_at(otherwise, 2)).revision
+        if compares and not int_at(response, FIELD_TXN_RESPONSE_SUCCEEDED):
+            otherwise = bytes_at(bytes_at(response, FIELD_TXN_RESPONSE_RESPONSES), FIELD_RESPONSE_OP_RESPONSE_RANGE)
+            self.revision = decode_record(bytes_at(otherwise, FIELD_RANGE_RESPONSE_KVS)).revision
             return NEXT_STEP if probed else CONFLICT
         if self.action == DELETE and not self.revision:
             self.key_count = 0                      # the key did not exist
@@ -316,7 +325,7 @@ cdef class Request:
         cdef Fields f = fields_of(response.p, response.n)
         cdef kv_slice key, last = kv_slice(NULL, 0)
         self.key_count = 0
-        while next_repeated(&f, 2):
+        while next_repeated(&f, FIELD_RANGE_RESPONSE_KVS):
             self.key_count += 1
             last = f.data
         if self.keys.verify:
@@ -327,11 +336,11 @@ cdef class Request:
             self.action = PUT
             self.key_count = 1
             return NEXT_STEP
-        if self.action == LIST and int_at(response, 3):
+        if self.action == LIST and int_at(response, FIELD_RANGE_RESPONSE_MORE):
             key = decode_record(last).key
             self.start = key.p[:key.n] + b"\0"
             self.revision = self.revision or header_revision(response)
-            self.count = int_at(response, 4) - self.key_count
+            self.count = int_at(response, FIELD_RANGE_RESPONSE_COUNT) - self.key_count
             return NEXT_PAGE
         return DONE
 
@@ -340,7 +349,7 @@ cdef class Request:
     cdef str check_write(self, kv_slice response):
         cdef Fields f = fields_of(response.p, response.n)
         cdef int64_t results = 0, revision = header_revision(response)
-        cdef bint succeeded = self.action == PUT or int_at(response, 2)
+        cdef bint succeeded = self.action == PUT or int_at(response, FIELD_TXN_RESPONSE_SUCCEEDED)
         cdef int tag = OP_RANGE
         if succeeded:
             tag = OP_DELETE if self.action == DELETE else OP_PUT
@@ -348,7 +357,7 @@ cdef class Request:
         cdef bint changes = self.action != DELETE or self.revision != 0
         self.keys.history.checked.writes += 1
         if self.action != PUT:
-            while next_repeated(&f, 3):
+            while next_repeated(&f, FIELD_TXN_RESPONSE_RESPONSES):
                 result = bytes_at(f.data, tag >> 3)     # ResponseOp has the tags of RequestOp
                 if result.p == NULL:
                     return WRONG_RESULTS
@@ -359,12 +368,12 @@ cdef class Request:
                     self.action == BATCH and not succeeded):
                 return WRONG_RESULTS
         if not succeeded:
-            if decode_record(bytes_at(result, 2)).revision == self.revision:
+            if decode_record(bytes_at(result, FIELD_RANGE_RESPONSE_KVS)).revision == self.revision:
                 return "a comparison failed although it was true"
             return self.check_range(result, revision, count_records(result))
         if self.probing and self.revision:
             return FALSE_COMPARISON
-        if self.action == DELETE and int_at(result, 2) != (1 if changes else 0):
+        if self.action == DELETE and int_at(result, FIELD_DELETE_RANGE_RESPONSE_DELETED) != (1 if changes else 0):
             return "a delete reports the wrong number of keys"
         if revision < self.ticket.revision + (1 if changes else 0):
             return "a write is not newer than an earlier response"
@@ -411,7 +420,7 @@ cdef class Request:
         cdef Read read = new_read(returned)
         cdef int64_t i, index
         for i in range(returned):
-            next_repeated(&f, 2)
+            next_repeated(&f, FIELD_RANGE_RESPONSE_KVS)
             record = decode_record(f.data)
             read.facts[i] = keys.fact_of(record)
             index = read.facts[i].index
@@ -426,15 +435,15 @@ cdef class Request:
                 return "keys are out of order"
             previous = record.key
         if self.start is not None and not self.revision:    # `check_count` covers later pages
-            read.count = int_at(response, 4)
+            read.count = int_at(response, FIELD_RANGE_RESPONSE_COUNT)
             read.first = self.index if self.action == RANGE else -1
         keys.history.add(read, keys.model, revision, self.template.number)
 
     cdef str check_count(self, kv_slice response, int64_t returned):
-        cdef int64_t count = int_at(response, 4)
+        cdef int64_t count = int_at(response, FIELD_RANGE_RESPONSE_COUNT)
         cdef int64_t wanted = 0 if self.action == COUNT else min(count, self.limit() or count)
         cdef bint more = self.action != COUNT and count > returned
-        if count < 0 or returned != wanted or int_at(response, 3) != more:
+        if count < 0 or returned != wanted or int_at(response, FIELD_RANGE_RESPONSE_MORE) != more:
             return "the number of keys does not match the count"
         if self.action == LIST and self.revision and count != self.count:
             return "the count changed between pages"

@@ -15,6 +15,14 @@ from libc.stdint cimport int64_t, uint64_t
 
 from kvnode._core.bytes.buf cimport kv_slice
 from kvnode._core.bytes.protobuf_fields cimport Fields, fields_of, next_repeated
+from kvnode._core.codec.field_numbers cimport (
+    FIELD_EVENT_KV, FIELD_EVENT_PREV_KV, FIELD_EVENT_TYPE, FIELD_WATCH_CREATE_KEY,
+    FIELD_WATCH_CREATE_PREV_KV, FIELD_WATCH_CREATE_PROGRESS_NOTIFY, FIELD_WATCH_CREATE_RANGE_END,
+    FIELD_WATCH_CREATE_REQUEST, FIELD_WATCH_CREATE_START_REVISION, FIELD_WATCH_CREATE_WATCH_ID,
+    FIELD_WATCH_RESPONSE_CANCELED, FIELD_WATCH_RESPONSE_CANCEL_REASON,
+    FIELD_WATCH_RESPONSE_COMPACT_REVISION, FIELD_WATCH_RESPONSE_CREATED,
+    FIELD_WATCH_RESPONSE_EVENTS, FIELD_WATCH_RESPONSE_WATCH_ID,
+)
 from kvnode._core.loadgen.history cimport Event, History, Previous, Quiet
 from kvnode._core.loadgen.key_set cimport (
     KeySet, Record, bytes_at, decode_record, header_revision, int_at, scatter, whole,
@@ -119,14 +127,14 @@ cdef class WatchStream:
         watch.created = False
         watch.opened_after = watch.seen.revision
         create = encode_fields([
-            (1, self.keys.prefix),
-            (2, self.keys.end),
-            (3, watch.opened_after + 1),
-            (4, self.progress_notify),
-            (6, self.prev_kv),
-            (7, id),
+            (FIELD_WATCH_CREATE_KEY, self.keys.prefix),
+            (FIELD_WATCH_CREATE_RANGE_END, self.keys.end),
+            (FIELD_WATCH_CREATE_START_REVISION, watch.opened_after + 1),
+            (FIELD_WATCH_CREATE_PROGRESS_NOTIFY, self.progress_notify),
+            (FIELD_WATCH_CREATE_PREV_KV, self.prev_kv),
+            (FIELD_WATCH_CREATE_WATCH_ID, id),
         ])
-        self.call.send(encode_fields([(1, create)]), False)
+        self.call.send(encode_fields([(FIELD_WATCH_CREATE_REQUEST, create)]), False)
 
     def probe_resumption(self):
         """With verification, adds a watch in the past, which must get the last events again."""
@@ -193,14 +201,14 @@ cdef class WatchStream:
     def on_message(self, bytes message, int64_t now):
         """Returns whether the message had events."""
         cdef kv_slice response = whole(message)
-        cdef bint has_events = bytes_at(response, 11).p != NULL
-        id = int_at(response, 2)
+        cdef bint has_events = bytes_at(response, FIELD_WATCH_RESPONSE_EVENTS).p != NULL
+        id = int_at(response, FIELD_WATCH_RESPONSE_WATCH_ID)
         cdef Watch watch = self.watches.get(id)
         if self.keys.verify:
             self.keys.history.see(header_revision(response))
         if has_events and watch is not None:
             self.on_events(watch, response, now)
-        elif int_at(response, 4):
+        elif int_at(response, FIELD_WATCH_RESPONSE_CANCELED):
             self.on_cancel(id, response, now)
         elif id == ALL_WATCHES and not has_events:
             for watch in self.watches.values():
@@ -211,7 +219,7 @@ cdef class WatchStream:
         elif watch is None:
             if id not in self.canceled:
                 self.wrong("a response is for a watch that does not exist")
-        elif int_at(response, 3):
+        elif int_at(response, FIELD_WATCH_RESPONSE_CREATED):
             if watch.created:
                 self.wrong("a watch was created twice")
             watch.created = True
@@ -236,8 +244,8 @@ cdef class WatchStream:
         watch.seen.revision = max(watch.seen.revision, revision)
 
     cdef int on_cancel(self, id, kv_slice response, int64_t now) except -1:
-        cdef kv_slice reason = bytes_at(response, 6)
-        cdef int64_t compacted = int_at(response, 5)
+        cdef kv_slice reason = bytes_at(response, FIELD_WATCH_RESPONSE_CANCEL_REASON)
+        cdef int64_t compacted = int_at(response, FIELD_WATCH_RESPONSE_COMPACT_REVISION)
         cdef Watch watch = self.watches.pop(id, None)
         cdef int64_t needed = 0
         if watch is not None:
@@ -257,14 +265,14 @@ cdef class WatchStream:
         cdef kv_slice last = kv_slice(NULL, 0)
         cdef int64_t stamp = 0, count = 0
         self.earlier = watch.seen
-        while next_repeated(&f, 11):
+        while next_repeated(&f, FIELD_WATCH_RESPONSE_EVENTS):
             last = f.data
-            stamp = stamp or self.keys.stamp_of(decode_record(bytes_at(last, 2)).value)
+            stamp = stamp or self.keys.stamp_of(decode_record(bytes_at(last, FIELD_EVENT_KV)).value)
             count += 1
             if self.keys.verify:
                 self.check_event(&watch.seen, last)
         watch.seen.changes += count
-        watch.seen.revision = watch.seen.last_revision = decode_record(bytes_at(last, 2)).revision
+        watch.seen.revision = watch.seen.last_revision = decode_record(bytes_at(last, FIELD_EVENT_KV)).revision
         if self.keys.verify:
             self.keys.history.checked.events += count
             if not watch.created:
@@ -279,9 +287,9 @@ cdef class WatchStream:
     cdef int check_event(self, Seen *seen, kv_slice event) except -1:
         """`seen.revision` is still that of the response before."""
         cdef KeySet keys = self.keys
-        cdef Record record = decode_record(bytes_at(event, 2))
+        cdef Record record = decode_record(bytes_at(event, FIELD_EVENT_KV))
         cdef Fact fact = keys.fact_of(record)
-        cdef int64_t kind = int_at(event, 1), at = record.revision
+        cdef int64_t kind = int_at(event, FIELD_EVENT_TYPE), at = record.revision
         problem = None
         if not kind:
             problem = keys.check_record(record, fact.index, at, False)
@@ -292,7 +300,7 @@ cdef class WatchStream:
         if problem := problem or check_order(seen, fact.index, at):
             self.wrong(problem)
         else:
-            self.claim_event(seen, fact, decode_record(bytes_at(event, 3)), at)
+            self.claim_event(seen, fact, decode_record(bytes_at(event, FIELD_EVENT_PREV_KV)), at)
         seen.last_events = seen.last_events + 1 if at == seen.last_revision else 1
         seen.last_revision = at
         seen.last_index = fact.index

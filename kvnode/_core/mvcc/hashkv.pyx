@@ -42,6 +42,7 @@ from kvnode._core.bytes.buf cimport (
 )
 from kvnode._core.bytes.crc cimport kv_crc32c, kv_crc_init
 from kvnode._core.bytes.protobuf_fields cimport write_int_field
+from kvnode._core.codec.field_numbers cimport TAG_KEY_VALUE_KEY
 from kvnode._core.mvcc.key_index cimport Meta, index_at, index_get
 from kvnode._core.mvcc.ranges cimport RangeReader, read_numbers
 from kvnode._core.mvcc.records cimport (
@@ -244,6 +245,6 @@ cdef uint32_t sum_record(uint32_t crc, const Record *rec) noexcept nogil:
         return kv_crc32c(kv_crc32c(crc, head, REV_BYTES - 1), rec.kv.p, rec.kv.n)
     if key_of_kv(rec.kv, &key) != REC_OK:
         return crc             # cannot happen in a record that append_record wrote
-    cdef uint8_t *end = write_int_field(field, 0x0A, key.n)
+    cdef uint8_t *end = write_int_field(field, TAG_KEY_VALUE_KEY, key.n)
     crc = kv_crc32c(kv_crc32c(crc, head, REV_BYTES), field, <size_t>(end - field))
     return kv_crc32c(crc, key.p, key.n)

@@ -35,6 +35,10 @@ from kvnode._core.bytes.buf cimport (
     kv_buf_clear, kv_buf_free, kv_buf_grow, kv_buf_init, kv_buf_trim, kv_get_varint, kv_load_be64,
     kv_put_bytes, kv_rd, kv_slice, kv_slice_cmp, kv_varint_size, kv_varint_write,
 )
+from kvnode._core.codec.field_numbers cimport (
+    TAG_KEY_VALUE_CREATE_REVISION, TAG_KEY_VALUE_MOD_REVISION, TAG_KEY_VALUE_VERSION,
+    TAG_RANGE_RESPONSE_KVS,
+)
 from kvnode._core.codec.request_checks cimport check_range
 from kvnode._core.codec.kv_messages cimport (
     SORT_BY_CREATE, SORT_BY_KEY, SORT_BY_MOD, SORT_BY_VALUE, SORT_BY_VERSION, SORT_DESCEND,
@@ -138,9 +142,9 @@ cdef int read_fields(const kv_store *ops, void *txn, Seen *seen, kv_slice *key) 
     if rc != REC_OK:
         return required(rc)
     cdef kv_rd r = kv_rd(key.p + key.n, rec.kv.p + rec.kv.n, False)
-    seen.create = optional_field(&r, 0x10)
-    optional_field(&r, 0x18)
-    seen.version = optional_field(&r, 0x20)
+    seen.create = optional_field(&r, TAG_KEY_VALUE_CREATE_REVISION)
+    optional_field(&r, TAG_KEY_VALUE_MOD_REVISION)
+    seen.version = optional_field(&r, TAG_KEY_VALUE_VERSION)
     return REC_CORRUPT if r.bad else REC_OK
 
 
@@ -163,7 +167,7 @@ cdef void add_bare(kv_buf *out, kv_slice key, const Seen *s) noexcept nogil:
     cdef size_t n = kv_size(&kv)
     cdef uint8_t *d = kv_buf_grow(out, 1 + kv_varint_size(n) + n)
     if d != NULL:
-        d[0] = 0x12
+        d[0] = TAG_RANGE_RESPONSE_KVS
         kv_write(kv_varint_write(d + 1, n), &kv)
 
 

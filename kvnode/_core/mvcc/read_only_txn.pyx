@@ -16,6 +16,7 @@ from kvnode._core.bytes.buf cimport (
     kv_arena_alloc, kv_arena_free, kv_buf_free, kv_put_u8, kv_put_varint, kv_varint_size,
 )
 from kvnode._core.bytes.protobuf_fields cimport WIRE_DELIMITED, int_field_size
+from kvnode._core.codec.field_numbers cimport TAG_TXN_RESPONSE_RESPONSES
 from kvnode._core.codec.kv_messages cimport (
     OP_RANGE, OP_TXN, decode_txn, header_size, put_header, range_finish, txn_begin,
 )
@@ -172,7 +173,7 @@ cdef void open_part(ReadOnlyTxn *t, kv_buf *out) noexcept nogil:
     """Appends what precedes the keys or the operations of the current part."""
     cdef RespHeader head = header_of(t, t.part)
     if t.part.parent != NULL:
-        kv_put_u8(out, 0x1A)
+        kv_put_u8(out, TAG_TXN_RESPONSE_RESPONSES)
         kv_put_varint(out, field_size(t.part.size))
         kv_put_u8(out, t.part.op.kind << 3 | WIRE_DELIMITED)
         kv_put_varint(out, t.part.size)

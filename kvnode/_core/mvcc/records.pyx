@@ -51,6 +51,9 @@ from kvnode._core.bytes.buf cimport (
 from kvnode._core.bytes.crc cimport kv_crc32c, kv_crc_init
 from kvnode._core.bytes.protobuf_fields cimport write_int_field
 from kvnode._core.bytes.slices cimport bytes_of, slice_of
+from kvnode._core.codec.field_numbers cimport (
+    TAG_KEY_VALUE_KEY, TAG_KEY_VALUE_LEASE, TAG_KEY_VALUE_VALUE,
+)
 from kvnode._core.codec.kv_messages cimport kv_size, kv_write
 from kvnode._core.storage.store cimport ST_OK, TREE_REVS
 
@@ -159,11 +162,11 @@ cdef int append_chunked(const kv_store *ops, void *txn, uint64_t main, uint32_t 
     numbers.key.n = numbers.value.n = numbers.lease = 0
     cdef uint8_t *d = kv_write(middle, &numbers)
     # &array[0] is required: Cython miscompiles a bare array in a struct constructor.
-    parts[0] = kv_slice(&key_tag[0], write_int_field(key_tag, 0x0A, kv.key.n) - key_tag)
+    parts[0] = kv_slice(&key_tag[0], write_int_field(key_tag, TAG_KEY_VALUE_KEY, kv.key.n) - key_tag)
     parts[1] = kv.key
-    parts[2] = kv_slice(&middle[0], write_int_field(d, 0x2A, kv.value.n) - middle)
+    parts[2] = kv_slice(&middle[0], write_int_field(d, TAG_KEY_VALUE_VALUE, kv.value.n) - middle)
     parts[3] = kv.value
-    parts[4] = kv_slice(&lease[0], write_int_field(lease, 0x30, kv.lease) - lease)
+    parts[4] = kv_slice(&lease[0], write_int_field(lease, TAG_KEY_VALUE_LEASE, kv.lease) - lease)
     cdef size_t head = REC_HEAD_BYTES
     cdef size_t size = max(parts[0].n + parts[1].n + parts[2].n, chunk_bytes(n, head))
     crc[0] = 0
@@ -258,7 +261,7 @@ cdef int key_of_kv(kv_slice kv, kv_slice *key) noexcept nogil:
     # Only append_record writes these messages, so the key is always the first field.
     cdef kv_rd r
     kv_rd_init(&r, kv.p, kv.n)
-    if kv_get_u8(&r) != 0x0A:
+    if kv_get_u8(&r) != TAG_KEY_VALUE_KEY:
         return REC_CORRUPT
     cdef uint64_t n = kv_get_varint(&r)
     if r.bad or n == 0 or n > kv_rd_left(&r):

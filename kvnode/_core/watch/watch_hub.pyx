@@ -43,6 +43,9 @@ from libcpp.utility cimport pair
 from kvnode._core.bytes.buf cimport kv_buf_clear, kv_buf_free, kv_slice_cmp
 from kvnode._core.bytes.protobuf_fields cimport put_int_field
 from kvnode._core.bytes.slices cimport slice_of
+from kvnode._core.codec.field_numbers cimport (
+    TAG_WATCH_RESPONSE_FRAGMENT, TAG_WATCH_RESPONSE_WATCH_ID,
+)
 from kvnode._core.codec.kv_messages cimport put_header
 from kvnode._core.codec.watch_messages cimport (
     FILTER_NODELETE, FILTER_NOPUT, WatchHead, put_watch_head,
@@ -529,7 +532,7 @@ cdef class WatchHub:
         if hit == NO_HIT:
             return 0
         self.header.n = self.header_n
-        put_int_field(&self.header, 0x10, <uint64_t> w.id)
+        put_int_field(&self.header, TAG_WATCH_RESPONSE_WATCH_ID, <uint64_t> w.id)
         cdef size_t head_n = self.header.n
         cdef Response *r = self.slice.response(hit, w.flags, head_n, spent)
         if r.parts.empty():
@@ -537,7 +540,7 @@ cdef class WatchHub:
         if self.calls.space(w.stream.call) <= 0:
             self.park(w, since)
             return 0
-        put_int_field(&self.header, 0x38, r.parts.size() > 1)    # all parts but the last are fragments
+        put_int_field(&self.header, TAG_WATCH_RESPONSE_FRAGMENT, r.parts.size() > 1)    # all parts but the last are fragments
         if self.header.err:
             raise MemoryError
         for part in r.parts:
