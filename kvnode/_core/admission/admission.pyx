@@ -118,7 +118,7 @@ cdef class Admission:
         return grants_need(&self.grants, &reader.store.ops, reader.txn, user, need)
 
     cdef int read(self, RangeReader reader, uint32_t user, kv_slice key, kv_slice end) noexcept:
-        return grants_keys(&self.grants, &reader.store.ops, reader.txn, user, key, end, False)
+        return grants_keys(&self.grants, &reader.store.ops, reader.txn, user, key, end, write=False)
 
     cdef int read_txn(self, RangeReader reader, uint32_t user, kv_slice body) noexcept:
         return grants_request(&self.grants, &reader.store.ops, reader.txn, user, KIND_TXN, body)

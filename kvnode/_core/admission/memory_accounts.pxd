@@ -52,7 +52,7 @@ cdef cppclass Account:
     vector[uint8_t] address      # of its connection, for the log
 
 # Returns (user, author, address), which name a request's client in the log.
-cdef tuple client_of(Account *a, uint32_t user)
+cdef tuple client_of(Account *account, uint32_t user)
 
 
 cdef class MemoryAccounts:
@@ -84,47 +84,47 @@ cdef class MemoryAccounts:
     cdef int admit_next(self) except -1
     cdef Account *new_account(self) except NULL
     # Drops the waiting requests and the reference of a connection that has closed.
-    cdef void close(self, Account *a) noexcept nogil
-    cdef void unref(self, Account *a) noexcept nogil
+    cdef void close(self, Account *account) noexcept nogil
+    cdef void unref(self, Account *account) noexcept nogil
     cdef inline Account *of(self, const RequestHandle *ref) noexcept nogil:
         return self.table[ref.account]
-    cdef inline void count_in(self, Account *a, int64_t n) noexcept nogil:
-        a.in_bytes += n
+    cdef inline void count_in(self, Account *account, int64_t n) noexcept nogil:
+        account.in_bytes += n
         self.in_bytes += n
-    cdef inline void count_out(self, Account *a, int64_t n) noexcept nogil:
-        a.out_bytes += n
+    cdef inline void count_out(self, Account *account, int64_t n) noexcept nogil:
+        account.out_bytes += n
         self.out_bytes += n
         if n > 0:
-            self.use_allowance(a, n)
-    cdef inline void use_allowance(self, Account *a, int64_t n) noexcept nogil:
-        if a.turn != self.turn:
-            a.turn = self.turn
-            a.turn_bytes = 0
-        a.turn_bytes += n
+            self.use_allowance(account, n)
+    cdef inline void use_allowance(self, Account *account, int64_t n) noexcept nogil:
+        if account.turn != self.turn:
+            account.turn = self.turn
+            account.turn_bytes = 0
+        account.turn_bytes += n
         count_work(n // BYTES_PER_WORK)
     # Adds to the client's work in this turn. In the next, it comes after those that had to wait.
-    cdef inline void charge_work(self, Account *a, uint64_t work) noexcept nogil:
-        if a.served_turn != self.turn:
-            a.served_turn = self.turn
-            a.work = 0
-        a.work += work
-    cdef inline void count_shared(self, Account *a, int64_t n) noexcept nogil:
-        a.out_bytes += n
+    cdef inline void charge_work(self, Account *account, uint64_t work) noexcept nogil:
+        if account.served_turn != self.turn:
+            account.served_turn = self.turn
+            account.work = 0
+        account.work += work
+    cdef inline void count_shared(self, Account *account, int64_t n) noexcept nogil:
+        account.out_bytes += n
         self.shared_bytes += n
     # Whether all clients together use more than all_max / parts.
     cdef bint crowded(self, int parts) noexcept nogil
     # Whether the gateway is over its limit and n bytes exceed an equal share of it.
     cdef bint above_share(self, int64_t n) noexcept nogil
     # Whether the client's new requests must be refused.
-    cdef bint over_limit(self, const Account *a) noexcept nogil
+    cdef bint over_limit(self, const Account *account) noexcept nogil
     # Whether the client's requests must wait until it reads responses.
-    cdef bint full(self, const Account *a) noexcept nogil
+    cdef bint full(self, const Account *account) noexcept nogil
     # Whether the client has had its share of this turn, so that its reads wait for the next.
-    cdef bint used_allowance(self, const Account *a) noexcept nogil
+    cdef bint used_allowance(self, const Account *account) noexcept nogil
 
     cdef int wait(self, const RequestHandle *ref, int kind, int flags, const Origin *origin,
                   const uint8_t *p, size_t n) except -1
-    cdef void pop_waiting(self, Account *a) noexcept nogil
+    cdef void pop_waiting(self, Account *account) noexcept nogil
 
     # Counts a write, or returns False if it must wait. `reads`: its response can be large.
     cdef bint start_write(self, RequestHandle *ref, bint reads) noexcept nogil

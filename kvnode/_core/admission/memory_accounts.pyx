@@ -50,9 +50,9 @@ cdef enum:
 cdef Waiting EMPTY
 
 
-cdef tuple client_of(Account *a, uint32_t user):
-    author = a.author.data()[:a.author.size()]
-    address = a.address.data()[:a.address.size()]
+cdef tuple client_of(Account *account, uint32_t user):
+    author = account.author.data()[:account.author.size()]
+    address = account.address.data()[:account.address.size()]
     return user, author, address
 
 
@@ -71,34 +71,34 @@ cdef class MemoryAccounts:
         self.clients = 0
 
     def __dealloc__(self):
-        cdef Account *a
-        for a in self.table:
-            del a
+        cdef Account *account
+        for account in self.table:
+            del account
 
     cdef Account *new_account(self) except NULL:
         if self.free_numbers.empty():
             self.table.push_back(new Account())
             self.free_numbers.push_back(self.table.size() - 1)
-        cdef Account *a = self.table[self.free_numbers.back()]
-        a[0] = Account()
-        a.number = self.free_numbers.back()
+        cdef Account *account = self.table[self.free_numbers.back()]
+        account[0] = Account()
+        account.number = self.free_numbers.back()
         self.free_numbers.pop_back()
-        a.refs = 1
-        a.served_turn = self.turn    # so that it does not overtake the clients that wait
-        a.estimate = ESTIMATE_FIRST
+        account.refs = 1
+        account.served_turn = self.turn    # so that it does not overtake the clients that wait
+        account.estimate = ESTIMATE_FIRST
         self.clients += 1
-        return a
+        return account
 
-    cdef void close(self, Account *a) noexcept nogil:
+    cdef void close(self, Account *account) noexcept nogil:
         self.clients -= 1
-        while not a.waiting.empty():
-            self.pop_waiting(a)
-        self.unref(a)
+        while not account.waiting.empty():
+            self.pop_waiting(account)
+        self.unref(account)
 
-    cdef void unref(self, Account *a) noexcept nogil:
-        a.refs -= 1
-        if a.refs == 0:
-            self.free_numbers.push_back(a.number)
+    cdef void unref(self, Account *account) noexcept nogil:
+        account.refs -= 1
+        if account.refs == 0:
+            self.free_numbers.push_back(account.number)
 
     # --- limits ---------------------------------------------------------------------------------
 
@@ -122,26 +122,27 @@ cdef class MemoryAccounts:
     cdef bint above_share(self, int64_t n) noexcept nogil:
         return self.crowded(1) and n > self.all_max // (self.clients + 1)
 
-    cdef bint over_limit(self, const Account *a) noexcept nogil:
-        cdef int64_t held = a.in_bytes + a.out_bytes
-        if a.number == 0:
+    cdef bint over_limit(self, const Account *account) noexcept nogil:
+        cdef int64_t held = account.in_bytes + account.out_bytes
+        if account.number == 0:
             return False
         if held > self.one_max or (self.exhausted and held > MODEST_BYTES):
             return True
         # A share can be smaller than one request, which waits for memory and is not refused.
         return held > self.one_max // 4 and self.above_share(held)
 
-    cdef bint full(self, const Account *a) noexcept nogil:
-        if a.number == 0:
+    cdef bint full(self, const Account *account) noexcept nogil:
+        if account.number == 0:
             return False
-        return a.out_bytes > self.responses_max or a.longs >= LONGS_MAX or self.above_share(a.out_bytes)
+        return (account.out_bytes > self.responses_max or account.longs >= LONGS_MAX
+                or self.above_share(account.out_bytes))
 
-    cdef bint used_allowance(self, const Account *a) noexcept nogil:
-        if a.number == 0:
+    cdef bint used_allowance(self, const Account *account) noexcept nogil:
+        if account.number == 0:
             return False
-        if a.turn == self.turn and a.turn_bytes > ALLOWANCE_BYTES:
+        if account.turn == self.turn and account.turn_bytes > ALLOWANCE_BYTES:
             return True
-        return a.served_turn == self.turn and a.work > CLIENT_WORK
+        return account.served_turn == self.turn and account.work > CLIENT_WORK
 
     # --- connections that wait ------------------------------------------------------------------
 
@@ -176,58 +177,59 @@ cdef class MemoryAccounts:
 
     cdef int wait(self, const RequestHandle *ref, int kind, int flags, const Origin *origin,
                   const uint8_t *p, size_t n) except -1:
-        cdef Account *a = self.of(ref)
-        if a.waiting.empty():
-            self.backlogged.push_back(a)
-            a.refs += 1
-        a.waiting.push_back(EMPTY)
-        cdef Waiting *w = &a.waiting.back()
-        w.ref = ref[0]
+        cdef Account *account = self.of(ref)
+        if account.waiting.empty():
+            self.backlogged.push_back(account)
+            account.refs += 1
+        account.waiting.push_back(EMPTY)
+        cdef Waiting *waiting = &account.waiting.back()
+        waiting.ref = ref[0]
         if origin != NULL:
-            w.origin = origin[0]
-        w.kind = kind
-        w.flags = flags
-        w.body.assign(p, p + n)
-        self.count_in(a, <int64_t> (sizeof(Waiting) + n))
+            waiting.origin = origin[0]
+        waiting.kind = kind
+        waiting.flags = flags
+        waiting.body.assign(p, p + n)
+        self.count_in(account, <int64_t> (sizeof(Waiting) + n))
         return 0
 
-    cdef void pop_waiting(self, Account *a) noexcept nogil:
-        self.count_in(a, -<int64_t> (sizeof(Waiting) + a.waiting.front().body.size()))
-        a.waiting.pop_front()
+    cdef void pop_waiting(self, Account *account) noexcept nogil:
+        self.count_in(account, -<int64_t> (sizeof(Waiting) + account.waiting.front().body.size()))
+        account.waiting.pop_front()
 
     # --- requests in progress -------------------------------------------------------------------
 
     cdef bint start_write(self, RequestHandle *ref, bint reads) noexcept nogil:
-        cdef Account *a = self.of(ref)
+        cdef Account *account = self.of(ref)
         ref.expected = 0
-        if self.full(a):
+        if self.full(account):
             return False
-        if reads and a.number:
-            if a.expected and a.out_bytes + a.expected + a.estimate > self.responses_max:
+        if reads and account.number:
+            if (account.expected and account.out_bytes + account.expected
+                    + account.estimate > self.responses_max):
                 return False
-            ref.expected = <uint32_t> a.estimate
-            a.expected += ref.expected
-        a.refs += 1
+            ref.expected = <uint32_t> account.estimate
+            account.expected += ref.expected
+        account.refs += 1
         return True
 
     cdef void end_write(self, const RequestHandle *ref, size_t response) noexcept nogil:
-        cdef Account *a = self.of(ref)
+        cdef Account *account = self.of(ref)
         cdef int64_t size = min(max(<int64_t> response, ESTIMATE_MIN), <int64_t> ESTIMATE_MAX)
         if ref.expected:
-            a.expected -= ref.expected
+            account.expected -= ref.expected
             # The estimate rises at once and falls slowly.
-            a.estimate = max(size, a.estimate - (a.estimate - size) // 4)
-        self.unref(a)
+            account.estimate = max(size, account.estimate - (account.estimate - size) // 4)
+        self.unref(account)
 
     cdef void count_long(self, const RequestHandle *ref, int change) noexcept nogil:
         """Counts the start (+1) or the end (-1) of a long read."""
-        cdef Account *a = self.of(ref)
-        a.longs += change
-        self.count_in(a, change * LONG_BYTES)
+        cdef Account *account = self.of(ref)
+        account.longs += change
+        self.count_in(account, change * LONG_BYTES)
         if change > 0:
-            a.refs += 1
+            account.refs += 1
         else:
-            self.unref(a)
+            self.unref(account)
 
 
 cdef class Holder:

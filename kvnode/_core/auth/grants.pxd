@@ -36,28 +36,28 @@ cdef struct Grants:
     void *known_leases       # a cache: how far the keys of large leases have been checked
     uint64_t work_max        # per call, for the keys of leases; 0: always decide
 
-cdef void grants_init(Grants *g) noexcept nogil
-cdef void grants_free(Grants *g) noexcept nogil
+cdef void grants_init(Grants *grants) noexcept nogil
+cdef void grants_free(Grants *grants) noexcept nogil
 # Switches to `epoch`, and clears the cache if it differs from the current one.
-cdef void grants_set_epoch(Grants *g, uint64_t epoch) noexcept nogil
+cdef void grants_set_epoch(Grants *grants, uint64_t epoch) noexcept nogil
 # Call this if the state goes back to an earlier revision.
-cdef void grants_forget_leases(Grants *g) noexcept nogil
+cdef void grants_forget_leases(Grants *grants) noexcept nogil
 
-cdef inline bint grants_on(const Grants *g) noexcept nogil:
-    return g.epoch & 1
+cdef inline bint grants_on(const Grants *grants) noexcept nogil:
+    return grants.epoch & 1
 
 # The checks return CODE_OK or the reason for refusing. They read from `txn`, which must be at the
-# same epoch as `g`.
+# same epoch as `grants`.
 
 # Checks that `user` meets a NEED_* from codes.pxd.
-cdef int grants_need(Grants *g, const kv_store *ops, void *txn, uint32_t user,
+cdef int grants_need(Grants *grants, const kv_store *ops, void *txn, uint32_t user,
                      int need) noexcept nogil
 # Checks access to one key (end.n = 0) or to a range.
-cdef int grants_keys(Grants *g, const kv_store *ops, void *txn, uint32_t user, kv_slice key,
+cdef int grants_keys(Grants *grants, const kv_store *ops, void *txn, uint32_t user, kv_slice key,
                      kv_slice end, bint write) noexcept nogil
 # Checks access to all keys that are attached to a lease.
-cdef int grants_lease(Grants *g, const kv_store *ops, void *txn, uint32_t user, int64_t lease,
+cdef int grants_lease(Grants *grants, const kv_store *ops, void *txn, uint32_t user, int64_t lease,
                       bint write) noexcept nogil
 # Checks a request from the log, or a read.
-cdef int grants_request(Grants *g, const kv_store *ops, void *txn, uint32_t user, int kind,
+cdef int grants_request(Grants *grants, const kv_store *ops, void *txn, uint32_t user, int kind,
                         kv_slice body) noexcept nogil

@@ -71,7 +71,7 @@ ctypedef ordered_map[LeaseAccess, Attachment] KnownLeases
 
 # The context of one permission check.
 cdef struct Check:
-    Grants *g
+    Grants *grants
     const kv_store *ops
     void *txn
     const Rights *rights
@@ -96,36 +96,36 @@ for _kind in range(256):
 log = logging.getLogger("auth")
 
 
-cdef void grants_init(Grants *g) noexcept nogil:
-    memset(g, 0, sizeof(Grants))
+cdef void grants_init(Grants *grants) noexcept nogil:
+    memset(grants, 0, sizeof(Grants))
 
 
-cdef void grants_forget_leases(Grants *g) noexcept nogil:
-    cdef KnownLeases *known = <KnownLeases *> g.known_leases
+cdef void grants_forget_leases(Grants *grants) noexcept nogil:
+    cdef KnownLeases *known = <KnownLeases *> grants.known_leases
     del known
-    g.known_leases = NULL
+    grants.known_leases = NULL
 
 
-cdef void clear_cache(Grants *g) noexcept nogil:
+cdef void clear_cache(Grants *grants) noexcept nogil:
     cdef size_t i
-    grants_forget_leases(g)
-    for i in range(g.users_n):
-        free(g.users[i])
-    free(g.users)
-    g.users = NULL
-    g.users_n = 0
+    grants_forget_leases(grants)
+    for i in range(grants.users_n):
+        free(grants.users[i])
+    free(grants.users)
+    grants.users = NULL
+    grants.users_n = 0
 
 
-cdef void grants_free(Grants *g) noexcept nogil:
-    clear_cache(g)
-    kv_arena_free(&g.arena)
-    kv_arena_free(&g.leases_arena)
+cdef void grants_free(Grants *grants) noexcept nogil:
+    clear_cache(grants)
+    kv_arena_free(&grants.arena)
+    kv_arena_free(&grants.leases_arena)
 
 
-cdef void grants_set_epoch(Grants *g, uint64_t epoch) noexcept nogil:
-    if epoch != g.epoch:
-        clear_cache(g)
-        g.epoch = epoch
+cdef void grants_set_epoch(Grants *grants, uint64_t epoch) noexcept nogil:
+    if epoch != grants.epoch:
+        clear_cache(grants)
+        grants.epoch = epoch
 
 
 # --- a user's rights ------------------------------------------------------------------------------
@@ -152,16 +152,16 @@ cdef Rights *new_rights(bint root, list permissions) except NULL:
     writes = merged_spans(permissions, WRITE)
     cdef bytes keys = b"".join([begin + end for begin, end in reads + writes])
     cdef size_t i, keys_at = sizeof(Rights) + (len(reads) + len(writes)) * sizeof(Span)
-    cdef Rights *r = <Rights *> malloc(keys_at + len(keys))
-    if r == NULL:
+    cdef Rights *rights = <Rights *> malloc(keys_at + len(keys))
+    if rights == NULL:
         raise MemoryError
-    r[0] = Rights(True, root, <Span *> (r + 1), len(reads), len(writes))
-    cdef uint8_t *at = <uint8_t *> r + keys_at
+    rights[0] = Rights(True, root, <Span *> (rights + 1), len(reads), len(writes))
+    cdef uint8_t *at = <uint8_t *> rights + keys_at
     memcpy(at, <const uint8_t *> keys, len(keys))
     for i, (begin, end) in enumerate(reads + writes):
-        r.spans[i] = Span(kv_slice(at, len(begin)), kv_slice(at + len(begin), len(end)))
+        rights.spans[i] = Span(kv_slice(at, len(begin)), kv_slice(at + len(begin), len(end)))
         at += len(begin) + len(end)
-    return r
+    return rights
 
 
 cdef Rights *read_rights(AuthTree tree, bytes name) except NULL:
@@ -179,33 +179,33 @@ cdef Rights *read_rights(AuthTree tree, bytes name) except NULL:
     return new_rights(b"root" in roles, permissions)
 
 
-cdef Rights *load(Check *c, uint32_t user) noexcept with gil:
+cdef Rights *load(Check *check, uint32_t user) noexcept with gil:
     """Reads a user's rights into the cache. Returns NULL if that fails."""
-    cdef Grants *g = c.g
+    cdef Grants *grants = check.grants
     cdef size_t n = 2 * <size_t> user + USERS_MIN
     try:
-        tree = auth_tree(c.ops, c.txn)
+        tree = auth_tree(check.ops, check.txn)
         record = tree.get(NUMBER + user.to_bytes(4, "big"))
         if record is None:
             return &NO_USER     # not cached, because an invented number would enlarge the cache
-        if user >= g.users_n:
-            grown = <Rights **> realloc(g.users, n * sizeof(Rights *))
+        if user >= grants.users_n:
+            grown = <Rights **> realloc(grants.users, n * sizeof(Rights *))
             if grown == NULL:
                 return NULL
-            memset(grown + g.users_n, 0, (n - g.users_n) * sizeof(Rights *))
-            g.users = grown
-            g.users_n = n
-        g.users[user] = read_rights(tree, record[4:])
+            memset(grown + grants.users_n, 0, (n - grants.users_n) * sizeof(Rights *))
+            grants.users = grown
+            grants.users_n = n
+        grants.users[user] = read_rights(tree, record[4:])
     except Exception:
         log.exception("cannot read a user's permissions")
         return NULL
-    return g.users[user]
+    return grants.users[user]
 
 
-cdef inline int identify(Check *c, uint32_t user) noexcept nogil:
-    """Sets c.rights to the user's rights, or returns the reason why the user has none."""
-    if user == USER_NODE or not grants_on(c.g):
-        c.rights = &UNRESTRICTED
+cdef inline int identify(Check *check, uint32_t user) noexcept nogil:
+    """Sets check.rights to the user's rights, or returns the reason why the user has none."""
+    if user == USER_NODE or not grants_on(check.grants):
+        check.rights = &UNRESTRICTED
         return CODE_OK
     if user == USER_NOBODY:
         return CODE_USER_EMPTY
@@ -215,20 +215,21 @@ cdef inline int identify(Check *c, uint32_t user) noexcept nogil:
         return CODE_INVALID_AUTH_TOKEN
     if user & user_old():
         return CODE_AUTH_OLD_REVISION
-    c.rights = c.g.users[user] if user < c.g.users_n and c.g.users[user] else load(c, user)
-    if c.rights == NULL:
+    check.rights = (check.grants.users[user] if user < check.grants.users_n
+                    and check.grants.users[user] else load(check, user))
+    if check.rights == NULL:
         return CODE_CORRUPT
-    return CODE_OK if c.rights.exists else CODE_INVALID_AUTH_TOKEN
+    return CODE_OK if check.rights.exists else CODE_INVALID_AUTH_TOKEN
 
 
 # --- decisions ------------------------------------------------------------------------------------
 
-cdef int check_keys(const Rights *r, kv_slice key, kv_slice end, bint write) noexcept nogil:
+cdef int check_keys(const Rights *rights, kv_slice key, kv_slice end, bint write) noexcept nogil:
     """Checks [key, end). An empty end means one key, and a zero byte means all following keys."""
-    if r.root:
+    if rights.root:
         return CODE_OK
-    cdef const Span *spans = r.spans + (r.reads if write else 0)
-    cdef size_t low = 0, high = r.writes if write else r.reads, middle
+    cdef const Span *spans = rights.spans + (rights.reads if write else 0)
+    cdef size_t low = 0, high = rights.writes if write else rights.reads, middle
     cdef bint open_end = end.n == 1 and end.p[0] == 0
     while low < high:                     # find the last span that starts at or before the key
         middle = (low + high) // 2
@@ -248,9 +249,9 @@ cdef int check_keys(const Rights *r, kv_slice key, kv_slice end, bint write) noe
 
 def permits(list permissions, bytes key, bytes end, bint write):
     """Returns whether these (type, key, range_end) permissions allow the access. For tests."""
-    cdef Rights *r = new_rights(False, permissions)
-    cdef int code = check_keys(r, slice_of(key), slice_of(end), write)
-    free(r)
+    cdef Rights *rights = new_rights(root=False, permissions=permissions)
+    cdef int code = check_keys(rights, slice_of(key), slice_of(end), write)
+    free(rights)
     return code == CODE_OK
 
 
@@ -266,9 +267,9 @@ cdef int check_lease(Check *c, int64_t lease, bint write) noexcept nogil:
     """Checks the keys that were attached since the last check, up to the first forbidden one."""
     if c.rights.root or lease == 0 or c.undecided:
         return CODE_OK
-    if c.g.known_leases == NULL:
-        c.g.known_leases = new KnownLeases()
-    cdef KnownLeases *known = <KnownLeases *> c.g.known_leases
+    if c.grants.known_leases == NULL:
+        c.grants.known_leases = new KnownLeases()
+    cdef KnownLeases *known = <KnownLeases *> c.grants.known_leases
     cdef LeaseAccess access = LeaseAccess(<uint64_t> c.user << 1 | write, lease)
     cdef LeaseCheck check = LeaseCheck(c.rights, write, CODE_OK, c.until)
     cdef Attachment at = Attachment(0, 0)
@@ -292,148 +293,151 @@ cdef int check_lease(Check *c, int64_t lease, bint write) noexcept nogil:
     return CODE_OK if c.undecided else check.code
 
 
-cdef bint is_new_lease(Grants *g, int64_t lease) noexcept nogil:
+cdef bint is_new_lease(Grants *grants, int64_t lease) noexcept nogil:
     """Returns whether the request names this lease for the first time, or memory has run out."""
-    cdef int64_t *id = <int64_t *> kv_arena_alloc(&g.leases_arena, sizeof(lease))
+    cdef int64_t *id = <int64_t *> kv_arena_alloc(&grants.leases_arena, sizeof(lease))
     if id == NULL:
         return True
     id[0] = lease
-    return keyset_add(&g.leases, kv_slice(<uint8_t *> id, sizeof(lease))) != CODE_DUPLICATE_KEY
+    return keyset_add(&grants.leases, kv_slice(<uint8_t *> id, sizeof(lease))) != CODE_DUPLICATE_KEY
 
 
-cdef int check_put(Check *c, const PutReq *q) noexcept nogil:
-    cdef int code = check_keys(c.rights, q.key, NO_END, WRITE)
+cdef int check_put(Check *check, const PutReq *request) noexcept nogil:
+    cdef int code = check_keys(check.rights, request.key, NO_END, WRITE)
     # A user who may not revoke the lease must not attach a key to it.
-    if code == CODE_OK and q.lease and is_new_lease(c.g, q.lease):
-        code = check_lease(c, q.lease, WRITE)
-    return check_keys(c.rights, q.key, NO_END, READ) if code == CODE_OK and q.prev_kv else code
+    if code == CODE_OK and request.lease and is_new_lease(check.grants, request.lease):
+        code = check_lease(check, request.lease, WRITE)
+    return (check_keys(check.rights, request.key, NO_END, READ) if code == CODE_OK
+            and request.prev_kv else code)
 
 
-cdef int check_delete(Check *c, const DeleteReq *q) noexcept nogil:
-    cdef int code = check_keys(c.rights, q.key, q.range_end, WRITE)
-    return check_keys(c.rights, q.key, q.range_end, READ) if code == CODE_OK and q.prev_kv else code
+cdef int check_delete(Check *check, const DeleteReq *request) noexcept nogil:
+    cdef int code = check_keys(check.rights, request.key, request.range_end, WRITE)
+    return (check_keys(check.rights, request.key, request.range_end, READ) if code == CODE_OK
+            and request.prev_kv else code)
 
 
-cdef int check_op(Check *c, const Op *op) noexcept nogil:
+cdef int check_op(Check *check, const Op *op) noexcept nogil:
     if op.kind == OP_RANGE:
-        return check_keys(c.rights, op.body.range_req.key, op.body.range_req.range_end, READ)
+        return check_keys(check.rights, op.body.range_req.key, op.body.range_req.range_end, READ)
     if op.kind == OP_PUT:
-        return check_put(c, op.body.put_req)
+        return check_put(check, op.body.put_req)
     if op.kind == OP_DELETE_RANGE:
-        return check_delete(c, op.body.delete_req)
-    return check_txn(c, op.body.txn_req) if op.kind == OP_TXN else CODE_OK
+        return check_delete(check, op.body.delete_req)
+    return check_txn(check, op.body.txn_req) if op.kind == OP_TXN else CODE_OK
 
 
-cdef int check_txn(Check *c, const TxnReq *q) noexcept nogil:
+cdef int check_txn(Check *check, const TxnReq *request) noexcept nogil:
     """Checks both branches, because the stored values decide which one runs."""
     cdef int code = CODE_OK
     cdef size_t i
-    for i in range(q.compare_n):
-        code = code or check_keys(c.rights, q.compare[i].key, q.compare[i].range_end, READ)
-    for i in range(q.success_n):
-        code = code or check_op(c, q.success + i)
-    for i in range(q.failure_n):
-        code = code or check_op(c, q.failure + i)
+    for i in range(request.compare_n):
+        code = code or check_keys(check.rights, request.compare[i].key,
+                                  request.compare[i].range_end, READ)
+    for i in range(request.success_n):
+        code = code or check_op(check, request.success + i)
+    for i in range(request.failure_n):
+        code = code or check_op(check, request.failure + i)
     return code
 
 
-cdef int check_batch(Check *c, int item_kind, kv_slice body) noexcept nogil:
-    cdef Fields f = fields_of(body.p, body.n)
+cdef int check_batch(Check *check, int item_kind, kv_slice body) noexcept nogil:
+    cdef Fields fields = fields_of(body.p, body.n)
     cdef int code = CODE_OK
-    while code == CODE_OK and next_repeated(&f, FIELD_TXN_BATCH_TXNS):    # or PutBatch.puts
-        code = check_body(c, item_kind, f.data)
-    return code or decode_status(&f)
+    while code == CODE_OK and next_repeated(&fields, FIELD_TXN_BATCH_TXNS):    # or PutBatch.puts
+        code = check_body(check, item_kind, fields.data)
+    return code or decode_status(&fields)
 
 
-cdef int check_publication(Check *c, kv_slice body) noexcept nogil:
+cdef int check_publication(Check *check, kv_slice body) noexcept nogil:
     """A conflict tells something about a key, so a conditional change also needs read access."""
-    cdef Publication p
+    cdef Publication publication
     cdef PutReq put
     cdef Guard guard
-    cdef int code = decode_publication(body, &p)
-    cdef DeleteReq delete = DeleteReq(NO_END, NO_END, p.revision != 0)
-    while code == CODE_OK and next_put(&p.puts, &put):
-        put.prev_kv |= p.revision != 0
-        code = check_put(c, &put)
-    while code == CODE_OK and next_delete(&p.deletes, &delete.key):
-        code = check_delete(c, &delete)
-    while code == CODE_OK and next_guard(&p.guards, &guard):
-        code = check_keys(c.rights, guard.key, guard.range_end, READ)
+    cdef int code = decode_publication(body, &publication)
+    cdef DeleteReq delete = DeleteReq(NO_END, NO_END, publication.revision != 0)
+    while code == CODE_OK and next_put(&publication.puts, &put):
+        put.prev_kv |= publication.revision != 0
+        code = check_put(check, &put)
+    while code == CODE_OK and next_delete(&publication.deletes, &delete.key):
+        code = check_delete(check, &delete)
+    while code == CODE_OK and next_guard(&publication.guards, &guard):
+        code = check_keys(check.rights, guard.key, guard.range_end, READ)
     return code
 
 
-cdef int check_body(Check *c, int kind, kv_slice body) noexcept nogil:
+cdef int check_body(Check *check, int kind, kv_slice body) noexcept nogil:
     cdef RangeReq read
     cdef PutReq put
     cdef DeleteReq delete
     cdef TxnReq txn
     cdef LeaseReq lease
-    if c.rights.root or kind == KIND_LEASE_GRANT:      # any user may grant a lease
+    if check.rights.root or kind == KIND_LEASE_GRANT:      # any user may grant a lease
         return CODE_OK
     if kind == KIND_PUT:
-        return decode_put(body.p, body.n, &put) or check_put(c, &put)
+        return decode_put(body.p, body.n, &put) or check_put(check, &put)
     if kind == KIND_RANGE:
         return (decode_range(body.p, body.n, &read)
-                or check_keys(c.rights, read.key, read.range_end, READ))
+                or check_keys(check.rights, read.key, read.range_end, READ))
     if kind == KIND_TXN:
-        kv_arena_reset(&c.g.arena)
-        return decode_txn(body.p, body.n, &txn, &c.g.arena) or check_txn(c, &txn)
+        kv_arena_reset(&check.grants.arena)
+        return decode_txn(body.p, body.n, &txn, &check.grants.arena) or check_txn(check, &txn)
     if kind == KIND_DELETE_RANGE:
-        return decode_delete_range(body.p, body.n, &delete) or check_delete(c, &delete)
+        return decode_delete_range(body.p, body.n, &delete) or check_delete(check, &delete)
     if kind == KIND_LEASE_REVOKE:
-        return decode_lease(body.p, body.n, &lease) or check_lease(c, lease.id, WRITE)
+        return decode_lease(body.p, body.n, &lease) or check_lease(check, lease.id, WRITE)
     if kind == KIND_PUBLISH:
-        return check_publication(c, body)
+        return check_publication(check, body)
     if kind in (KIND_PUT_BATCH, KIND_TXN_BATCH):
-        return check_batch(c, KIND_TXN if kind == KIND_TXN_BATCH else KIND_PUT, body)
+        return check_batch(check, KIND_TXN if kind == KIND_TXN_BATCH else KIND_PUT, body)
     return CODE_PERMISSION_DENIED
 
 
 # --- entry points ---------------------------------------------------------------------------------
 
-cdef inline Check new_check(Grants *g, const kv_store *ops, void *txn,
+cdef inline Check new_check(Grants *grants, const kv_store *ops, void *txn,
                             uint32_t user) noexcept nogil:
-    cdef uint64_t until = work_done() + g.work_max if g.work_max else UINT64_MAX
-    return Check(g, ops, txn, NULL, user, until, False)
+    cdef uint64_t until = work_done() + grants.work_max if grants.work_max else UINT64_MAX
+    return Check(grants, ops, txn, NULL, user, until, False)
 
 
-cdef inline int decided(const Check *c) noexcept nogil:
-    return GRANTS_UNDECIDED if c.undecided else CODE_OK
+cdef inline int decided(const Check *check) noexcept nogil:
+    return GRANTS_UNDECIDED if check.undecided else CODE_OK
 
 
-cdef int grants_need(Grants *g, const kv_store *ops, void *txn, uint32_t user,
+cdef int grants_need(Grants *grants, const kv_store *ops, void *txn, uint32_t user,
                      int need) noexcept nogil:
-    cdef Check c = new_check(g, ops, txn, user)
-    if need == NEED_NOTHING or not grants_on(g):
+    cdef Check check = new_check(grants, ops, txn, user)
+    if need == NEED_NOTHING or not grants_on(grants):
         return CODE_OK
     # A certificate may name an unknown user. etcd lets it do whatever every user may do.
     if user == USER_UNKNOWN:
         return CODE_USER_NOT_FOUND if need == NEED_ROOT else CODE_OK
     # As in etcd, an old token may manage users. Otherwise every change would need a new token.
-    cdef int code = identify(&c, user & ~user_old() if user < USER_UNRESOLVED else user)
-    if code == CODE_OK and need == NEED_ROOT and not c.rights.root:
+    cdef int code = identify(&check, user & ~user_old() if user < USER_UNRESOLVED else user)
+    if code == CODE_OK and need == NEED_ROOT and not check.rights.root:
         return CODE_PERMISSION_DENIED
     return code
 
 
-cdef int grants_keys(Grants *g, const kv_store *ops, void *txn, uint32_t user, kv_slice key,
+cdef int grants_keys(Grants *grants, const kv_store *ops, void *txn, uint32_t user, kv_slice key,
                      kv_slice end, bint write) noexcept nogil:
-    cdef Check c = new_check(g, ops, txn, user)
-    return identify(&c, user) or check_keys(c.rights, key, end, write)
+    cdef Check check = new_check(grants, ops, txn, user)
+    return identify(&check, user) or check_keys(check.rights, key, end, write)
 
 
-cdef int grants_lease(Grants *g, const kv_store *ops, void *txn, uint32_t user, int64_t lease,
+cdef int grants_lease(Grants *grants, const kv_store *ops, void *txn, uint32_t user, int64_t lease,
                       bint write) noexcept nogil:
-    cdef Check c = new_check(g, ops, txn, user)
-    return identify(&c, user) or check_lease(&c, lease, write) or decided(&c)
+    cdef Check check = new_check(grants, ops, txn, user)
+    return identify(&check, user) or check_lease(&check, lease, write) or decided(&check)
 
 
-cdef int grants_request(Grants *g, const kv_store *ops, void *txn, uint32_t user, int kind,
+cdef int grants_request(Grants *grants, const kv_store *ops, void *txn, uint32_t user, int kind,
                         kv_slice body) noexcept nogil:
-    cdef Check c = new_check(g, ops, txn, user)
+    cdef Check check = new_check(grants, ops, txn, user)
     cdef int need = need_of[kind & 255]
     if need != NEED_KEYS:
-        return grants_need(g, ops, txn, user, NEED_ROOT if kind == KIND_ALARM else need)
-    kv_arena_reset(&g.leases_arena)
-    g.leases = new_keyset(&g.leases_arena, 0)
-    return identify(&c, user) or check_body(&c, kind, body) or decided(&c)
+        return grants_need(grants, ops, txn, user, NEED_ROOT if kind == KIND_ALARM else need)
+    kv_arena_reset(&grants.leases_arena)
+    grants.leases = new_keyset(&grants.leases_arena, 0)
+    return identify(&check, user) or check_body(&check, kind, body) or decided(&check)

@@ -35,7 +35,7 @@ cdef enum:
 
 # An iterator over the fields of a message.
 cdef struct Fields "kv_fields":
-    kv_rd r
+    kv_rd reader
     uint32_t tag               # of the current field
     uint64_t value             # its value, if it is a varint
     kv_slice data              # its content, if it is length-delimited
@@ -43,47 +43,47 @@ cdef struct Fields "kv_fields":
 
 # --- readers -------------------------------------------------------------------------------------
 
-cdef inline uint32_t mark_malformed(kv_rd *r) noexcept nogil:
+cdef inline uint32_t mark_malformed(kv_rd *reader) noexcept nogil:
     """Stops the reader and returns 0."""
-    r.bad = 1
-    r.p = r.end
+    reader.bad = 1
+    reader.p = reader.end
     return 0
 
 
-cdef inline uint32_t short_varint(kv_rd *r) noexcept nogil:
+cdef inline uint32_t short_varint(kv_rd *reader) noexcept nogil:
     """Reads a tag or a length, which has at most 5 bytes and 32 bits."""
-    cdef const uint8_t *p = r.p
-    if p < r.end and p[0] < 0x80:
-        r.p = p + 1
+    cdef const uint8_t *p = reader.p
+    if p < reader.end and p[0] < 0x80:
+        reader.p = p + 1
         return p[0]
-    if r.end - p >= 2 and p[1] < 0x80:
-        r.p = p + 2
+    if reader.end - p >= 2 and p[1] < 0x80:
+        reader.p = p + 2
         return p[0] & 0x7F | p[1] << 7
-    cdef uint64_t v = kv_get_varint(r)
-    return mark_malformed(r) if v >> 32 or r.p - p > 5 else <uint32_t>v
+    cdef uint64_t value = kv_get_varint(reader)
+    return mark_malformed(reader) if value >> 32 or reader.p - p > 5 else <uint32_t>value
 
 
-cdef inline uint32_t next_tag(kv_rd *r) noexcept nogil:
+cdef inline uint32_t next_tag(kv_rd *reader) noexcept nogil:
     """Returns the next tag, or 0 if it is malformed. Field number 0 is malformed."""
-    cdef uint32_t tag = short_varint(r)
-    return tag if tag >= 8 else mark_malformed(r)
+    cdef uint32_t tag = short_varint(reader)
+    return tag if tag >= 8 else mark_malformed(reader)
 
 
-cdef inline void next_slice(kv_rd *r, kv_slice *out) noexcept nogil:
-    cdef uint32_t n = short_varint(r)
-    if n > <size_t>(r.end - r.p) or n > 0x7FFFFFFF:
-        n = mark_malformed(r)
-    out[0] = kv_slice(r.p, n)
-    r.p += n
+cdef inline void next_slice(kv_rd *reader, kv_slice *out) noexcept nogil:
+    cdef uint32_t n = short_varint(reader)
+    if n > <size_t>(reader.end - reader.p) or n > 0x7FFFFFFF:
+        n = mark_malformed(reader)
+    out[0] = kv_slice(reader.p, n)
+    reader.p += n
 
 
-cdef inline void skip_group(kv_rd *r, uint32_t number) noexcept nogil:
+cdef inline void skip_group(kv_rd *reader, uint32_t number) noexcept nogil:
     cdef uint32_t[PB_GROUP_DEPTH_MAX] open_numbers
     cdef int depth = 1
     cdef uint32_t tag
     open_numbers[0] = number
-    while r.p < r.end:
-        tag = next_tag(r)
+    while reader.p < reader.end:
+        tag = next_tag(reader)
         if tag & 7 == WIRE_GROUP_START:
             if depth == PB_GROUP_DEPTH_MAX:
                 break
@@ -96,26 +96,26 @@ cdef inline void skip_group(kv_rd *r, uint32_t number) noexcept nogil:
             if depth == 0:
                 return
         else:
-            skip_field(r, tag)
-    mark_malformed(r)
+            skip_field(reader, tag)
+    mark_malformed(reader)
 
 
-cdef inline void skip_field(kv_rd *r, uint32_t tag) noexcept nogil:
-    """Skips the value that follows `tag`. Sets r.bad if it is malformed."""
+cdef inline void skip_field(kv_rd *reader, uint32_t tag) noexcept nogil:
+    """Skips the value that follows `tag`. Sets reader.bad if it is malformed."""
     cdef kv_slice s
     cdef uint32_t wire = tag & 7
     if wire == WIRE_VARINT:
-        kv_get_varint(r)
+        kv_get_varint(reader)
     elif wire == WIRE_FIXED64:
-        kv_get_bytes(r, 8)
+        kv_get_bytes(reader, 8)
     elif wire == WIRE_DELIMITED:
-        next_slice(r, &s)
+        next_slice(reader, &s)
     elif wire == WIRE_FIXED32:
-        kv_get_bytes(r, 4)
+        kv_get_bytes(reader, 4)
     elif wire == WIRE_GROUP_START:
-        skip_group(r, tag >> 3)
+        skip_group(reader, tag >> 3)
     else:
-        mark_malformed(r)
+        mark_malformed(reader)
 
 
 cdef inline Fields fields_of(const uint8_t *p, size_t n) noexcept nogil:
@@ -130,57 +130,57 @@ cdef extern from *:
     """
 
 
-cdef inline bint next_field "kv_next_field"(Fields *f) noexcept nogil:
+cdef inline bint next_field "kv_next_field"(Fields *fields) noexcept nogil:
     """Advances to the next field. Returns False at the end or at a malformed field."""
-    if f.r.p >= f.r.end:
+    if fields.reader.p >= fields.reader.end:
         return False
-    f.tag = next_tag(&f.r)
-    if f.tag & 7 == WIRE_VARINT:
-        f.value = kv_get_varint(&f.r)
-    elif f.tag & 7 == WIRE_DELIMITED:
-        next_slice(&f.r, &f.data)
+    fields.tag = next_tag(&fields.reader)
+    if fields.tag & 7 == WIRE_VARINT:
+        fields.value = kv_get_varint(&fields.reader)
+    elif fields.tag & 7 == WIRE_DELIMITED:
+        next_slice(&fields.reader, &fields.data)
     else:
-        skip_field(&f.r, f.tag)
-    return not f.r.bad
+        skip_field(&fields.reader, fields.tag)
+    return not fields.reader.bad
 
 
-cdef inline int decode_status(const Fields *f) noexcept nogil:
-    return CODE_MALFORMED if f.r.bad else CODE_OK
+cdef inline int decode_status(const Fields *fields) noexcept nogil:
+    return CODE_MALFORMED if fields.reader.bad else CODE_OK
 
 
-cdef inline uint32_t delimited_number(const Fields *f) noexcept nogil:
+cdef inline uint32_t delimited_number(const Fields *fields) noexcept nogil:
     """Returns the current field's number if it holds bytes or a message, otherwise 0."""
-    return f.tag >> 3 if f.tag & 7 == WIRE_DELIMITED else 0
+    return fields.tag >> 3 if fields.tag & 7 == WIRE_DELIMITED else 0
 
 
-cdef inline bint next_repeated(Fields *f, uint32_t number) noexcept nogil:
+cdef inline bint next_repeated(Fields *fields, uint32_t number) noexcept nogil:
     """Advances to the next item of a repeated message field. Returns False like next_field."""
-    while next_field(f):
-        if delimited_number(f) == number:
+    while next_field(fields):
+        if delimited_number(fields) == number:
             return True
     return False
 
 
 # Each read_* stores the current field in *out if its number and wire type match.
 
-cdef inline void read_bytes(const Fields *f, uint32_t number, kv_slice *out) noexcept nogil:
-    if f.tag == number << 3 | WIRE_DELIMITED:
-        out[0] = f.data
+cdef inline void read_bytes(const Fields *fields, uint32_t number, kv_slice *out) noexcept nogil:
+    if fields.tag == number << 3 | WIRE_DELIMITED:
+        out[0] = fields.data
 
 
-cdef inline void read_int(const Fields *f, uint32_t number, int64_t *out) noexcept nogil:
-    if f.tag == number << 3:
-        out[0] = <int64_t>f.value
+cdef inline void read_int(const Fields *fields, uint32_t number, int64_t *out) noexcept nogil:
+    if fields.tag == number << 3:
+        out[0] = <int64_t>fields.value
 
 
-cdef inline void read_enum(const Fields *f, uint32_t number, int32_t *out) noexcept nogil:
-    if f.tag == number << 3:
-        out[0] = <int32_t>f.value
+cdef inline void read_enum(const Fields *fields, uint32_t number, int32_t *out) noexcept nogil:
+    if fields.tag == number << 3:
+        out[0] = <int32_t>fields.value
 
 
-cdef inline void read_bool(const Fields *f, uint32_t number, bint *out) noexcept nogil:
-    if f.tag == number << 3:
-        out[0] = f.value != 0
+cdef inline void read_bool(const Fields *fields, uint32_t number, bint *out) noexcept nogil:
+    if fields.tag == number << 3:
+        out[0] = fields.value != 0
 
 
 # --- writers ----------------------------------------------------------------------------------
@@ -190,54 +190,54 @@ cdef inline size_t bytes_field_size(size_t n) noexcept nogil:
     return 1 + kv_varint_size(n) + n if n else 0
 
 
-cdef inline size_t int_field_size(uint64_t v) noexcept nogil:
-    return 1 + kv_varint_size(v) if v else 0
+cdef inline size_t int_field_size(uint64_t value) noexcept nogil:
+    return 1 + kv_varint_size(value) if value else 0
 
 
-cdef inline uint8_t *write_bytes_field(uint8_t *d, uint8_t tag, kv_slice s) noexcept nogil:
+cdef inline uint8_t *write_bytes_field(uint8_t *dst, uint8_t tag, kv_slice s) noexcept nogil:
     if s.n:
-        d[0] = tag
-        d = kv_varint_write(d + 1, s.n)
-        memcpy(d, s.p, s.n)
-        d += s.n
-    return d
+        dst[0] = tag
+        dst = kv_varint_write(dst + 1, s.n)
+        memcpy(dst, s.p, s.n)
+        dst += s.n
+    return dst
 
 
-cdef inline uint8_t *write_int_field(uint8_t *d, uint8_t tag, uint64_t v) noexcept nogil:
-    if v:
-        d[0] = tag
-        d = kv_varint_write(d + 1, v)
-    return d
+cdef inline uint8_t *write_int_field(uint8_t *dst, uint8_t tag, uint64_t value) noexcept nogil:
+    if value:
+        dst[0] = tag
+        dst = kv_varint_write(dst + 1, value)
+    return dst
 
 
-cdef inline void put_int_field(kv_buf *b, uint8_t tag, uint64_t v) noexcept nogil:
-    if v:
-        kv_put_u8(b, tag)
-        kv_put_varint(b, v)
+cdef inline void put_int_field(kv_buf *buf, uint8_t tag, uint64_t value) noexcept nogil:
+    if value:
+        kv_put_u8(buf, tag)
+        kv_put_varint(buf, value)
 
 
-cdef inline void put_int_pair(kv_buf *b, uint8_t tag, uint64_t x, uint64_t y) noexcept nogil:
+cdef inline void put_int_pair(kv_buf *buf, uint8_t tag, uint64_t x, uint64_t y) noexcept nogil:
     """Appends a nested message whose fields 1 and 2 are the integers x and y."""
-    kv_put_u8(b, tag)
-    kv_put_u8(b, <uint8_t>(int_field_size(x) + int_field_size(y)))
-    put_int_field(b, 1 << 3 | WIRE_VARINT, x)
-    put_int_field(b, 2 << 3 | WIRE_VARINT, y)
+    kv_put_u8(buf, tag)
+    kv_put_u8(buf, <uint8_t>(int_field_size(x) + int_field_size(y)))
+    put_int_field(buf, 1 << 3 | WIRE_VARINT, x)
+    put_int_field(buf, 2 << 3 | WIRE_VARINT, y)
 
 
-cdef inline void put_message_field(kv_buf *b, uint8_t tag, const uint8_t *p,
+cdef inline void put_message_field(kv_buf *buf, uint8_t tag, const uint8_t *p,
                                    size_t n) noexcept nogil:
     """Appends a nested message, even if it is empty."""
-    cdef uint8_t *d
-    if not kv_buf_need(b, n + 11):
+    cdef uint8_t *dst
+    if not kv_buf_need(buf, n + 11):
         return
-    d = b.p + b.n
-    d[0] = tag
-    d = kv_varint_write(d + 1, n)
+    dst = buf.p + buf.n
+    dst[0] = tag
+    dst = kv_varint_write(dst + 1, n)
     if n:
-        memcpy(d, p, n)
-    b.n = <size_t>(d + n - b.p)
+        memcpy(dst, p, n)
+    buf.n = <size_t>(dst + n - buf.p)
 
 
-cdef inline void put_bytes_field(kv_buf *b, uint8_t tag, kv_slice s) noexcept nogil:
+cdef inline void put_bytes_field(kv_buf *buf, uint8_t tag, kv_slice s) noexcept nogil:
     if s.n:
-        put_message_field(b, tag, s.p, s.n)
+        put_message_field(buf, tag, s.p, s.n)

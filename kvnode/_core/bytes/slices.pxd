@@ -19,19 +19,19 @@ cdef inline kv_buf empty_buf() noexcept nogil:
     return kv_buf(NULL, 0, 0, 0)
 
 
-cdef inline bytes take_bytes(kv_buf *b):
+cdef inline bytes take_bytes(kv_buf *buf):
     """Returns the buffer's content and frees it. Raises MemoryError if a write had failed."""
     try:
-        if b.err:
+        if buf.err:
             raise MemoryError
-        return bytes_of(kv_slice(b.p, b.n))
+        return bytes_of(kv_slice(buf.p, buf.n))
     finally:
-        kv_buf_free(b)
+        kv_buf_free(buf)
 
 
-cdef inline int append_bytes(kv_buf *b, const void *p, size_t n) except -1 nogil:
+cdef inline int append_bytes(kv_buf *buf, const void *p, size_t n) except -1 nogil:
     """Like kv_put_bytes, but raises MemoryError if the buffer cannot grow."""
-    kv_put_bytes(b, p, n)
-    if b.err:
+    kv_put_bytes(buf, p, n)
+    if buf.err:
         with gil:
             raise MemoryError

@@ -84,12 +84,12 @@ cdef class Call:
         if self.sent == self.out.n:
             kv_buf_clear(&self.out)
             self.sent = 0
-        cdef uint8_t *d = kv_buf_grow(&self.out, PREFIX_BYTES + n)
-        if d == NULL:
+        cdef uint8_t *dst = kv_buf_grow(&self.out, PREFIX_BYTES + n)
+        if dst == NULL:
             raise MemoryError
-        d[0] = 0
-        kv_store_be32(d + 1, <uint32_t> n)
-        memcpy(d + PREFIX_BYTES, PyBytes_AS_STRING(body), n)
+        dst[0] = 0
+        kv_store_be32(dst + 1, <uint32_t> n)
+        memcpy(dst + PREFIX_BYTES, PyBytes_AS_STRING(body), n)
         self.last = last
         if self.deferred and self.id:
             self.deferred = False

@@ -56,9 +56,9 @@ cdef bint next_change(Fields *message, Change *out) except -1 nogil:
         kv = fields_of(out.kv.p, out.kv.n)
         while next_field(&kv):
             read_int(&kv, 3, &out.revision)
-        if out.revision > 0 and not event.r.bad and not kv.r.bad:
+        if out.revision > 0 and not event.reader.bad and not kv.reader.bad:
             return True
-    elif not message.r.bad:
+    elif not message.reader.bad:
         return False
     with gil:
         raise DecodeError("an event is malformed")
@@ -67,29 +67,29 @@ cdef bint next_change(Fields *message, Change *out) except -1 nogil:
 cdef Parts parts_of(const Change *change) noexcept nogil:
     cdef Parts parts
     cdef kv_slice stamp = kv_slice(NULL, 0)
-    cdef Fields f = fields_of(change.kv.p, change.kv.n)
+    cdef Fields fields = fields_of(change.kv.p, change.kv.n)
     memset(&parts, 0, sizeof(Parts))
-    while next_field(&f):
-        read_bytes(&f, 1, &parts.key)
-        read_int(&f, 2, &parts.create_revision)
-        read_int(&f, 4, &parts.version)
-        read_bytes(&f, 5, &parts.value)
-        read_int(&f, 6, &parts.lease)
-        read_bytes(&f, STAMP, &stamp)
-    f = fields_of(stamp.p, stamp.n)
-    while next_field(&f):
-        read_int(&f, 1, &parts.time_ms)
+    while next_field(&fields):
+        read_bytes(&fields, 1, &parts.key)
+        read_int(&fields, 2, &parts.create_revision)
+        read_int(&fields, 4, &parts.version)
+        read_bytes(&fields, 5, &parts.value)
+        read_int(&fields, 6, &parts.lease)
+        read_bytes(&fields, STAMP, &stamp)
+    fields = fields_of(stamp.p, stamp.n)
+    while next_field(&fields):
+        read_int(&fields, 1, &parts.time_ms)
     return parts
 
 
 cdef kv_slice without_stamp(kv_slice kv) noexcept nogil:
     """Returns a KeyValue without its last field, if that is the stamp."""
-    cdef Fields f = fields_of(kv.p, kv.n)
+    cdef Fields fields = fields_of(kv.p, kv.n)
     cdef size_t at = 0
-    while next_field(&f):
-        if f.tag == STAMP << 3 | WIRE_DELIMITED and f.r.p == f.r.end:
+    while next_field(&fields):
+        if fields.tag == STAMP << 3 | WIRE_DELIMITED and fields.reader.p == fields.reader.end:
             return kv_slice(kv.p, at)
-        at = f.r.p - kv.p
+        at = fields.reader.p - kv.p
     return kv
 
 
@@ -108,7 +108,8 @@ cdef uint32_t add_contents(uint32_t crc, const Parts *parts) noexcept nogil:
 
 
 cdef bint is_known(uint32_t tag) noexcept nogil:
-    return tag in (FORMAT << 3, LABEL << 3 | WIRE_DELIMITED, LEASES << 3 | WIRE_DELIMITED, EVENTS << 3 | WIRE_DELIMITED)
+    return tag in (FORMAT << 3, LABEL << 3 | WIRE_DELIMITED, LEASES << 3 | WIRE_DELIMITED,
+                   EVENTS << 3 | WIRE_DELIMITED)
 
 
 def whole_fields_size(bytearray data not None):
@@ -119,13 +120,13 @@ def whole_fields_size(bytearray data not None):
     """
     cdef const uint8_t *start = data
     cdef Fields message = fields_of(start, len(data))
-    cdef kv_rd head = message.r
+    cdef kv_rd head = message.reader
     cdef Change change
     cdef size_t size = 0
     cdef uint8_t tag
     cdef uint64_t length
     while next_field(&message) and is_known(message.tag):
-        size = message.r.p - start
+        size = message.reader.p - start
     if not size and len(data) >= FIELD_HEAD_BYTES_MAX:
         tag = kv_get_u8(&head)
         length = kv_get_varint(&head)

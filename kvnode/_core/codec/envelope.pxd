@@ -78,22 +78,22 @@ cdef struct Result:
 # --- batches ------------------------------------------------------------------------------------
 
 # Writes a batch header and returns its offset. env_set_groups can correct the count later.
-cdef size_t env_begin_batch(kv_buf *b, uint32_t groups, uint8_t format) noexcept nogil
-cdef void env_set_groups(kv_buf *b, size_t at, uint32_t groups) noexcept nogil
-# Writes a group header and returns its offset. g.count and g.body are ignored, because
+cdef size_t env_begin_batch(kv_buf *buf, uint32_t groups, uint8_t format) noexcept nogil
+cdef void env_set_groups(kv_buf *buf, size_t at, uint32_t groups) noexcept nogil
+# Writes a group header and returns its offset. group.count and group.body are ignored, because
 # env_add_request maintains the count and the length.
-cdef size_t env_open_group(kv_buf *b, const Group *g) noexcept nogil
-cdef void env_add_request(kv_buf *b, size_t group_at, const Request *q) noexcept nogil
+cdef size_t env_open_group(kv_buf *buf, const Group *group) noexcept nogil
+cdef void env_add_request(kv_buf *buf, size_t group_at, const Request *request) noexcept nogil
 # Writes a request whose group has no header yet.
-cdef void env_put_request(kv_buf *b, const Request *q) noexcept nogil
+cdef void env_put_request(kv_buf *buf, const Request *request) noexcept nogil
 
 # To read a batch, call env_read_head, then env_next_group until ENV_END. *left counts the remaining
 # groups. Missing groups and trailing bytes are errors.
-cdef int env_read_head(kv_rd *r, uint32_t *left) noexcept nogil      # ENV_ITEM or an error
-cdef int env_next_group(kv_rd *r, uint32_t *left, Group *g) noexcept nogil
-# Prepares *r and *left for env_next_request.
-cdef void env_requests(const Group *g, kv_rd *r, uint32_t *left) noexcept nogil
-cdef int env_next_request(kv_rd *r, uint32_t *left, Request *q) noexcept nogil
+cdef int env_read_head(kv_rd *reader, uint32_t *left) noexcept nogil      # ENV_ITEM or an error
+cdef int env_next_group(kv_rd *reader, uint32_t *left, Group *group) noexcept nogil
+# Prepares *reader and *left for env_next_request.
+cdef void env_requests(const Group *group, kv_rd *reader, uint32_t *left) noexcept nogil
+cdef int env_next_request(kv_rd *reader, uint32_t *left, Request *request) noexcept nogil
 # Checks the framing of every group and request. Returns ENV_ITEM or an error.
 cdef int env_check_batch(const uint8_t *p, size_t n, uint32_t *groups,
                          uint64_t *requests) noexcept nogil
@@ -102,15 +102,15 @@ cdef int env_code(int status) noexcept nogil
 
 # --- results ------------------------------------------------------------------------------------
 
-cdef size_t res_open_group(kv_buf *b, uint32_t slot, uint64_t incarnation, uint8_t state,
+cdef size_t res_open_group(kv_buf *buf, uint32_t slot, uint64_t incarnation, uint8_t state,
                            uint8_t code) noexcept nogil
 # To add a result, call res_open, append the body, and pass the returned offset to res_close.
-cdef size_t res_open(kv_buf *b, size_t group_at, uint8_t kind) noexcept nogil
-cdef void res_close(kv_buf *b, size_t group_at, size_t open_at, uint8_t code) noexcept nogil
+cdef size_t res_open(kv_buf *buf, size_t group_at, uint8_t kind) noexcept nogil
+cdef void res_close(kv_buf *buf, size_t group_at, size_t open_at, uint8_t code) noexcept nogil
 # Writes a refused group. It has no results, and `code` applies to all its `count` requests.
-cdef void res_refuse_group(kv_buf *b, uint32_t slot, uint64_t incarnation, uint32_t count,
+cdef void res_refuse_group(kv_buf *buf, uint32_t slot, uint64_t incarnation, uint32_t count,
                            uint8_t code) noexcept nogil
 
-cdef int res_next_group(kv_rd *r, ResultGroup *g) noexcept nogil
-cdef void res_results(const ResultGroup *g, kv_rd *r, uint32_t *left) noexcept nogil
-cdef int res_next(kv_rd *r, uint32_t *left, Result *q) noexcept nogil
+cdef int res_next_group(kv_rd *reader, ResultGroup *group) noexcept nogil
+cdef void res_results(const ResultGroup *group, kv_rd *reader, uint32_t *left) noexcept nogil
+cdef int res_next(kv_rd *reader, uint32_t *left, Result *result) noexcept nogil

@@ -85,123 +85,126 @@ cdef packed struct ResultsHeader:
     uint16_t zero
 
 
-cdef inline size_t append(kv_buf *b, const void *p, size_t n) noexcept nogil:
+cdef inline size_t append(kv_buf *buf, const void *p, size_t n) noexcept nogil:
     """Appends n bytes and returns their offset."""
-    cdef size_t at = b.n
-    kv_put_bytes(b, p, n)
+    cdef size_t at = buf.n
+    kv_put_bytes(buf, p, n)
     return at
 
 
-cdef inline int read_body(kv_rd *r, size_t n, kv_slice *body) noexcept nogil:
-    body[0] = kv_slice(kv_get_bytes(r, n), n)
+cdef inline int read_body(kv_rd *reader, size_t n, kv_slice *body) noexcept nogil:
+    body[0] = kv_slice(kv_get_bytes(reader, n), n)
     return ENV_BAD if body.p == NULL else ENV_ITEM
 
 
 # --- batches: writing ---------------------------------------------------------------------------
 
-cdef size_t env_begin_batch(kv_buf *b, uint32_t groups, uint8_t format) noexcept nogil:
-    cdef ShortHeader h = ShortHeader(format, 0, 0, groups)
-    return append(b, &h, ENV_HEAD_BYTES)
+cdef size_t env_begin_batch(kv_buf *buf, uint32_t groups, uint8_t format) noexcept nogil:
+    cdef ShortHeader header = ShortHeader(format, 0, 0, groups)
+    return append(buf, &header, ENV_HEAD_BYTES)
 
 
-cdef void env_set_groups(kv_buf *b, size_t at, uint32_t groups) noexcept nogil:
-    if not b.err:
-        (<ShortHeader *>(b.p + at)).size = groups
+cdef void env_set_groups(kv_buf *buf, size_t at, uint32_t groups) noexcept nogil:
+    if not buf.err:
+        (<ShortHeader *>(buf.p + at)).size = groups
 
 
-cdef size_t env_open_group(kv_buf *b, const Group *g) noexcept nogil:
-    cdef GroupHeader h = GroupHeader(
-        version=ENV_VERSION, flags=g.flags, zero2=0, count=0, size=0, user=g.user,
-        session=g.session, sequence=g.sequence, lowest=g.lowest, member=g.member,
-        incarnation=g.incarnation, slot=g.slot, zero60=0, time_ms=g.time_ms,
-        stored_max=g.stored_max)
-    return append(b, &h, ENV_GROUP_BYTES)
+cdef size_t env_open_group(kv_buf *buf, const Group *group) noexcept nogil:
+    cdef GroupHeader header = GroupHeader(
+        version=ENV_VERSION, flags=group.flags, zero2=0, count=0, size=0, user=group.user,
+        session=group.session, sequence=group.sequence, lowest=group.lowest, member=group.member,
+        incarnation=group.incarnation, slot=group.slot, zero60=0, time_ms=group.time_ms,
+        stored_max=group.stored_max)
+    return append(buf, &header, ENV_GROUP_BYTES)
 
 
-cdef void env_put_request(kv_buf *b, const Request *q) noexcept nogil:
-    cdef ShortHeader h = ShortHeader(q.kind, q.flags, q.author.n, q.body.n)
-    append(b, &h, ENV_REQUEST_BYTES)
-    append(b, q.author.p, q.author.n)
-    append(b, q.body.p, q.body.n)
+cdef void env_put_request(kv_buf *buf, const Request *request) noexcept nogil:
+    cdef ShortHeader header = ShortHeader(request.kind, request.flags, request.author.n,
+                                          request.body.n)
+    append(buf, &header, ENV_REQUEST_BYTES)
+    append(buf, request.author.p, request.author.n)
+    append(buf, request.body.p, request.body.n)
 
 
-cdef void env_add_request(kv_buf *b, size_t group_at, const Request *q) noexcept nogil:
-    env_put_request(b, q)
-    if not b.err:
-        group = <GroupHeader *>(b.p + group_at)
+cdef void env_add_request(kv_buf *buf, size_t group_at, const Request *request) noexcept nogil:
+    env_put_request(buf, request)
+    if not buf.err:
+        group = <GroupHeader *>(buf.p + group_at)
         group.count += 1
-        group.size = b.n - group_at - ENV_GROUP_BYTES
+        group.size = buf.n - group_at - ENV_GROUP_BYTES
 
 
 # --- batches: reading ---------------------------------------------------------------------------
 
-cdef int env_read_head(kv_rd *r, uint32_t *left) noexcept nogil:
-    cdef const ShortHeader *h = <const ShortHeader *>kv_get_bytes(r, ENV_HEAD_BYTES)
+cdef int env_read_head(kv_rd *reader, uint32_t *left) noexcept nogil:
+    cdef const ShortHeader *header = <const ShortHeader *>kv_get_bytes(reader, ENV_HEAD_BYTES)
     left[0] = 0
-    if h == NULL or h.first < ENV_FORMAT_FIRST or h.second or h.author_bytes:
+    if header == NULL or header.first < ENV_FORMAT_FIRST or header.second or header.author_bytes:
         return ENV_BAD
-    left[0] = h.size
+    left[0] = header.size
     return ENV_ITEM
 
 
-cdef int env_next_group(kv_rd *r, uint32_t *left, Group *g) noexcept nogil:
+cdef int env_next_group(kv_rd *reader, uint32_t *left, Group *group) noexcept nogil:
     cdef kv_slice body
     if left[0] == 0:
-        return ENV_END if kv_rd_left(r) == 0 else ENV_BAD
-    cdef const GroupHeader *h = <const GroupHeader *>kv_get_bytes(r, ENV_GROUP_BYTES)
-    if h == NULL:
+        return ENV_END if kv_rd_left(reader) == 0 else ENV_BAD
+    cdef const GroupHeader *header = <const GroupHeader *>kv_get_bytes(reader, ENV_GROUP_BYTES)
+    if header == NULL:
         return ENV_BAD
-    if h.version != ENV_VERSION:
+    if header.version != ENV_VERSION:
         return ENV_BAD_VERSION
-    if h.flags & ~ENV_GROUP_FLAGS:
+    if header.flags & ~ENV_GROUP_FLAGS:
         return ENV_BAD_FLAGS
-    if h.zero2 or h.zero60 or read_body(r, h.size, &body) != ENV_ITEM:
+    if header.zero2 or header.zero60 or read_body(reader, header.size, &body) != ENV_ITEM:
         return ENV_BAD
-    g[0] = Group(h.flags, h.count, h.user, h.session, h.sequence, h.lowest, h.member,
-                 h.incarnation, h.slot, h.time_ms, h.stored_max, body)
+    group[0] = Group(header.flags, header.count, header.user, header.session, header.sequence,
+                     header.lowest, header.member, header.incarnation, header.slot, header.time_ms,
+                     header.stored_max, body)
     left[0] -= 1
     return ENV_ITEM
 
 
-cdef void env_requests(const Group *g, kv_rd *r, uint32_t *left) noexcept nogil:
-    kv_rd_init(r, g.body.p, g.body.n)
-    left[0] = g.count
+cdef void env_requests(const Group *group, kv_rd *reader, uint32_t *left) noexcept nogil:
+    kv_rd_init(reader, group.body.p, group.body.n)
+    left[0] = group.count
 
 
-cdef inline int next_item(kv_rd *r, uint32_t *left, uint8_t *first, uint8_t *second,
+cdef inline int next_item(kv_rd *reader, uint32_t *left, uint8_t *first, uint8_t *second,
                           kv_slice *author, kv_slice *body) noexcept nogil:
     """Reads a request or a result."""
     if left[0] == 0:
-        return ENV_END if kv_rd_left(r) == 0 else ENV_BAD
-    cdef const ShortHeader *h = <const ShortHeader *>kv_get_bytes(r, sizeof(ShortHeader))
-    if h == NULL or read_body(r, h.author_bytes, author) != ENV_ITEM:
+        return ENV_END if kv_rd_left(reader) == 0 else ENV_BAD
+    cdef const ShortHeader *header = <const ShortHeader *>kv_get_bytes(reader, sizeof(ShortHeader))
+    if header == NULL or read_body(reader, header.author_bytes, author) != ENV_ITEM:
         return ENV_BAD
-    first[0] = h.first
-    second[0] = h.second
+    first[0] = header.first
+    second[0] = header.second
     left[0] -= 1
-    return read_body(r, h.size, body)
+    return read_body(reader, header.size, body)
 
 
-cdef int env_next_request(kv_rd *r, uint32_t *left, Request *q) noexcept nogil:
-    q.flags = 0
-    cdef int status = next_item(r, left, &q.kind, &q.flags, &q.author, &q.body)
-    return ENV_BAD_FLAGS if q.flags & ~ENV_REQUEST_FLAGS else status
+cdef int env_next_request(kv_rd *reader, uint32_t *left, Request *request) noexcept nogil:
+    request.flags = 0
+    cdef int status = next_item(reader, left, &request.kind, &request.flags, &request.author,
+                                &request.body)
+    return ENV_BAD_FLAGS if request.flags & ~ENV_REQUEST_FLAGS else status
 
 
 cdef int env_check_batch(const uint8_t *p, size_t n, uint32_t *groups,
                          uint64_t *requests) noexcept nogil:
-    cdef kv_rd items, r = kv_rd(p, p + n, 0)
+    cdef kv_rd items, reader = kv_rd(p, p + n, 0)
     cdef uint32_t left, items_left
-    cdef Group g
-    cdef Request q
+    cdef Group group
+    cdef Request request
     cdef int status
     groups[0] = requests[0] = 0
-    if env_read_head(&r, &left) != ENV_ITEM:
+    if env_read_head(&reader, &left) != ENV_ITEM:
         return ENV_BAD
-    while (status := env_next_group(&r, &left, &g)) == ENV_ITEM:
+    while (status := env_next_group(&reader, &left, &group)) == ENV_ITEM:
         groups[0] += 1
-        env_requests(&g, &items, &items_left)
-        while (status := env_next_request(&items, &items_left, &q)) == ENV_ITEM:
+        env_requests(&group, &items, &items_left)
+        while (status := env_next_request(&items, &items_left, &request)) == ENV_ITEM:
             requests[0] += 1
         if status != ENV_END:
             break
@@ -216,54 +219,56 @@ cdef int env_code(int status) noexcept nogil:
 
 # --- results ------------------------------------------------------------------------------------
 
-cdef size_t res_open_group(kv_buf *b, uint32_t slot, uint64_t incarnation, uint8_t state,
+cdef size_t res_open_group(kv_buf *buf, uint32_t slot, uint64_t incarnation, uint8_t state,
                            uint8_t code) noexcept nogil:
-    cdef ResultsHeader h = ResultsHeader(slot, 0, incarnation, 0, state, code, 0)
-    return append(b, &h, RES_GROUP_BYTES)
+    cdef ResultsHeader header = ResultsHeader(slot, 0, incarnation, 0, state, code, 0)
+    return append(buf, &header, RES_GROUP_BYTES)
 
 
-cdef size_t res_open(kv_buf *b, size_t group_at, uint8_t kind) noexcept nogil:
-    cdef ShortHeader h = ShortHeader(CODE_OK, kind, 0, 0)
-    return append(b, &h, RES_REQUEST_BYTES)
+cdef size_t res_open(kv_buf *buf, size_t group_at, uint8_t kind) noexcept nogil:
+    cdef ShortHeader header = ShortHeader(CODE_OK, kind, 0, 0)
+    return append(buf, &header, RES_REQUEST_BYTES)
 
 
-cdef void res_close(kv_buf *b, size_t group_at, size_t open_at, uint8_t code) noexcept nogil:
-    if not b.err:
-        result = <ShortHeader *>(b.p + open_at)
+cdef void res_close(kv_buf *buf, size_t group_at, size_t open_at, uint8_t code) noexcept nogil:
+    if not buf.err:
+        result = <ShortHeader *>(buf.p + open_at)
         result.first = code
-        result.size = b.n - open_at - RES_REQUEST_BYTES
-        group = <ResultsHeader *>(b.p + group_at)
+        result.size = buf.n - open_at - RES_REQUEST_BYTES
+        group = <ResultsHeader *>(buf.p + group_at)
         group.count += 1
-        group.size = b.n - group_at - RES_GROUP_BYTES
+        group.size = buf.n - group_at - RES_GROUP_BYTES
 
 
-cdef void res_refuse_group(kv_buf *b, uint32_t slot, uint64_t incarnation, uint32_t count,
+cdef void res_refuse_group(kv_buf *buf, uint32_t slot, uint64_t incarnation, uint32_t count,
                            uint8_t code) noexcept nogil:
-    cdef ResultsHeader h = ResultsHeader(slot, count, incarnation, 0, STATE_REFUSED, code, 0)
-    append(b, &h, RES_GROUP_BYTES)
+    cdef ResultsHeader header = ResultsHeader(slot, count, incarnation, 0, STATE_REFUSED, code, 0)
+    append(buf, &header, RES_GROUP_BYTES)
 
 
-cdef int res_next_group(kv_rd *r, ResultGroup *g) noexcept nogil:
-    if kv_rd_left(r) == 0:
+cdef int res_next_group(kv_rd *reader, ResultGroup *group) noexcept nogil:
+    if kv_rd_left(reader) == 0:
         return ENV_END
-    cdef const ResultsHeader *h = <const ResultsHeader *>kv_get_bytes(r, RES_GROUP_BYTES)
-    if h == NULL or h.zero or h.state > STATE_REFUSED:
+    cdef const ResultsHeader *header = <const ResultsHeader *>kv_get_bytes(reader, RES_GROUP_BYTES)
+    if header == NULL or header.zero or header.state > STATE_REFUSED:
         return ENV_BAD
     # A refused group has a code and no results. Other groups have no code.
-    if (h.state == STATE_REFUSED) != (h.code != CODE_OK) or (h.state == STATE_REFUSED and h.size):
+    if ((header.state == STATE_REFUSED) != (header.code != CODE_OK)
+            or (header.state == STATE_REFUSED and header.size)):
         return ENV_BAD
-    g[0] = ResultGroup(h.slot, h.count, h.incarnation, h.state, h.code, kv_slice(NULL, 0))
-    return read_body(r, h.size, &g.body)
+    group[0] = ResultGroup(header.slot, header.count, header.incarnation, header.state, header.code,
+                           kv_slice(NULL, 0))
+    return read_body(reader, header.size, &group.body)
 
 
-cdef void res_results(const ResultGroup *g, kv_rd *r, uint32_t *left) noexcept nogil:
-    kv_rd_init(r, g.body.p, g.body.n)
-    left[0] = 0 if g.state == STATE_REFUSED else g.count
+cdef void res_results(const ResultGroup *group, kv_rd *reader, uint32_t *left) noexcept nogil:
+    kv_rd_init(reader, group.body.p, group.body.n)
+    left[0] = 0 if group.state == STATE_REFUSED else group.count
 
 
-cdef int res_next(kv_rd *r, uint32_t *left, Result *q) noexcept nogil:
+cdef int res_next(kv_rd *reader, uint32_t *left, Result *result) noexcept nogil:
     cdef kv_slice author = kv_slice(NULL, 0)
-    cdef int status = next_item(r, left, &q.code, &q.kind, &author, &q.body)
+    cdef int status = next_item(reader, left, &result.code, &result.kind, &author, &result.body)
     return ENV_BAD if author.n else status
 
 
@@ -272,26 +277,26 @@ cdef int res_next(kv_rd *r, uint32_t *left, Result *q) noexcept nogil:
 def encode_group(requests, flags=0, user=0, session=0, sequence=0, lowest=0, member=0,
                  incarnation=0, slot=0, stored_max=0, time_ms=0, bytes author not None=b""):
     """Encodes a group. `requests` is a sequence of (kind, body), all by the same author."""
-    cdef Group g = Group(flags, 0, user, session, sequence, lowest, member, incarnation, slot,
-                         time_ms, stored_max, kv_slice(NULL, 0))
-    cdef Request q
-    cdef kv_buf b = empty_buf()
+    cdef Group group = Group(flags, 0, user, session, sequence, lowest, member, incarnation, slot,
+                             time_ms, stored_max, kv_slice(NULL, 0))
+    cdef Request request
+    cdef kv_buf buf = empty_buf()
     try:
-        env_open_group(&b, &g)
+        env_open_group(&buf, &group)
         for kind, body in requests:
-            q = Request(kind, 0, slice_of(author), slice_of(<bytes?>body))
-            env_add_request(&b, 0, &q)
-        return take_bytes(&b)
+            request = Request(kind, 0, slice_of(author), slice_of(<bytes?>body))
+            env_add_request(&buf, 0, &request)
+        return take_bytes(&buf)
     finally:
-        kv_buf_free(&b)
+        kv_buf_free(&buf)
 
 
 def build_batch(groups, uint8_t format=ENV_FORMAT_FIRST):
     """Encodes a batch from dicts of encode_group's arguments. Meant for rare proposals."""
-    cdef kv_buf b = empty_buf()
+    cdef kv_buf buf = empty_buf()
     encoded = [encode_group(**group) for group in groups]
-    env_begin_batch(&b, len(encoded), format)
-    return take_bytes(&b) + b"".join(encoded)
+    env_begin_batch(&buf, len(encoded), format)
+    return take_bytes(&buf) + b"".join(encoded)
 
 
 def is_batch(bytes data not None):
@@ -303,12 +308,12 @@ def is_batch(bytes data not None):
 
 cdef void set_times(kv_buf *batch, uint64_t time_ms) noexcept nogil:
     """Sets the time of each group. The state machine refuses a batch with a malformed one."""
-    cdef kv_rd r = kv_rd(batch.p, batch.p + batch.n, 0)
+    cdef kv_rd reader = kv_rd(batch.p, batch.p + batch.n, 0)
     cdef uint32_t left
-    cdef Group g
-    env_read_head(&r, &left)
-    while env_next_group(&r, &left, &g) == ENV_ITEM:
-        (<GroupHeader *>(g.body.p - ENV_GROUP_BYTES)).time_ms = time_ms
+    cdef Group group
+    env_read_head(&reader, &left)
+    while env_next_group(&reader, &left, &group) == ENV_ITEM:
+        (<GroupHeader *>(group.body.p - ENV_GROUP_BYTES)).time_ms = time_ms
 
 
 def merge(batches, uint64_t time_ms=0, uint8_t format=ENV_FORMAT_FIRST):
@@ -318,26 +323,26 @@ def merge(batches, uint64_t time_ms=0, uint8_t format=ENV_FORMAT_FIRST):
     Only the batch headers are checked here.
     Errors: DecodeError, TypeError.
     """
-    cdef kv_buf b = empty_buf()
-    cdef kv_rd r
+    cdef kv_buf buf = empty_buf()
+    cdef kv_rd reader
     cdef uint32_t count
-    cdef ShortHeader h = ShortHeader(format, 0, 0, 0)
+    cdef ShortHeader header = ShortHeader(format, 0, 0, 0)
     cdef bytes batch
     if len(batches) == 1 and not time_ms:
         return batches[0]
     try:
-        append(&b, &h, ENV_HEAD_BYTES)
+        append(&buf, &header, ENV_HEAD_BYTES)
         for batch in batches:
-            kv_rd_init(&r, <const uint8_t *>batch, len(batch))
-            if env_read_head(&r, &count) != ENV_ITEM or (<uint64_t>h.size + count) >> 32:
+            kv_rd_init(&reader, <const uint8_t *>batch, len(batch))
+            if env_read_head(&reader, &count) != ENV_ITEM or (<uint64_t>header.size + count) >> 32:
                 raise DecodeError("batch to merge: malformed")
-            h.size += count
-            h.first = max(h.first, (<const uint8_t *>batch)[0])
-            append(&b, r.p, kv_rd_left(&r))
-        if not b.err:
-            (<ShortHeader *>b.p)[0] = h
+            header.size += count
+            header.first = max(header.first, (<const uint8_t *>batch)[0])
+            append(&buf, reader.p, kv_rd_left(&reader))
+        if not buf.err:
+            (<ShortHeader *>buf.p)[0] = header
             if time_ms:
-                set_times(&b, time_ms)
-        return take_bytes(&b)
+                set_times(&buf, time_ms)
+        return take_bytes(&buf)
     finally:
-        kv_buf_free(&b)
+        kv_buf_free(&buf)

@@ -150,38 +150,39 @@ cdef size_t kv_size(const KeyValue *kv) noexcept nogil
 cdef uint8_t *kv_write(uint8_t *dst, const KeyValue *kv) noexcept nogil
 
 # Returns the header's size without its tag and length.
-cdef size_t header_size(const RespHeader *h) noexcept nogil
+cdef size_t header_size(const RespHeader *header) noexcept nogil
 # Every `header` below may be NULL to omit it. A header of zeros is written as an empty message.
-cdef void put_header(kv_buf *b, const RespHeader *h) noexcept nogil
+cdef void put_header(kv_buf *buf, const RespHeader *header) noexcept nogil
 # Inserts the header at offset `at`. Use it if the revision is only known once the response is
-# complete, and start that response with h = NULL.
-cdef void insert_header(kv_buf *b, size_t at, const RespHeader *h) noexcept nogil
+# complete, and start that response with header = NULL.
+cdef void insert_header(kv_buf *buf, size_t at, const RespHeader *header) noexcept nogil
 
 # prev_kv: raw KeyValue message, p = NULL for none
-cdef void put_put_response(kv_buf *b, const RespHeader *h, kv_slice prev_kv) noexcept nogil
+cdef void put_put_response(kv_buf *buf, const RespHeader *header, kv_slice prev_kv) noexcept nogil
 
 # DeleteRangeResponse: collect prev_kvs in a separate buffer, then write the response.
 cdef void add_prev_kv(kv_buf *fields, kv_slice raw_kv) noexcept nogil
-cdef void put_delete_response(kv_buf *b, const RespHeader *h, int64_t deleted,
+cdef void put_delete_response(kv_buf *buf, const RespHeader *header, int64_t deleted,
                               const uint8_t *prev_fields, size_t prev_n) noexcept nogil
 
 # RangeResponse: put_header, range_add for each key, range_finish.
-cdef void range_add(kv_buf *b, kv_slice raw_kv) noexcept nogil
+cdef void range_add(kv_buf *buf, kv_slice raw_kv) noexcept nogil
 # Like range_add, without the value. Returns 0, or -1 without writing if raw_kv is malformed.
-cdef int range_add_keys_only(kv_buf *b, kv_slice raw_kv) noexcept nogil
+cdef int range_add_keys_only(kv_buf *buf, kv_slice raw_kv) noexcept nogil
 # If the request has a time, its `revision` must be the one found for it.
-cdef void range_finish(kv_buf *b, const RangeReq *r, bint more, int64_t count) noexcept nogil
-cdef size_t range_finish_size(const RangeReq *r, bint more, int64_t count) noexcept nogil
+cdef void range_finish(kv_buf *buf, const RangeReq *request, bint more,
+                       int64_t count) noexcept nogil
+cdef size_t range_finish_size(const RangeReq *request, bint more, int64_t count) noexcept nogil
 
 # TxnResponse: txn_begin; per executed op: m = op_open(kind), the response of that kind
 # (OP_TXN: txn_begin again), op_close(m). An op of OP_NONE is opened and closed with nothing inside.
-cdef void txn_begin(kv_buf *b, const RespHeader *h, bint succeeded) noexcept nogil
-cdef size_t op_open(kv_buf *b, int kind) noexcept nogil
-cdef void op_close(kv_buf *b, int kind, size_t open_at) noexcept nogil
+cdef void txn_begin(kv_buf *buf, const RespHeader *header, bint succeeded) noexcept nogil
+cdef size_t op_open(kv_buf *buf, int kind) noexcept nogil
+cdef void op_close(kv_buf *buf, int kind, size_t open_at) noexcept nogil
 
 # kvnodepb.BatchResponse: put_header, refusals in index order, batch_finish.
-cdef void batch_refuse(kv_buf *b, uint32_t index, uint32_t code) noexcept nogil
-cdef void batch_finish(kv_buf *b, int64_t first_revision, int64_t last_revision,
+cdef void batch_refuse(kv_buf *buf, uint32_t index, uint32_t code) noexcept nogil
+cdef void batch_finish(kv_buf *buf, int64_t first_revision, int64_t last_revision,
                        uint64_t applied) noexcept nogil
 
 # kvnodepb.SessionOpen {uint64 session=1; bool gateway=2; string client_name=3} and SessionClose
@@ -201,4 +202,4 @@ cdef struct AlarmReq:
 
 cdef int decode_alarm(const uint8_t *p, size_t n, AlarmReq *out) noexcept nogil
 # AlarmResponse {header=1; repeated AlarmMember alarms=2}
-cdef void alarm_add(kv_buf *b, uint64_t member_id, int32_t alarm) noexcept nogil
+cdef void alarm_add(kv_buf *buf, uint64_t member_id, int32_t alarm) noexcept nogil

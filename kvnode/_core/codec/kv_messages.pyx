@@ -69,118 +69,119 @@ cdef size_t[5] op_bytes = [0, sizeof(RangeReq), sizeof(PutReq), sizeof(DeleteReq
 # --- requests without repeated fields -----------------------------------------------------------
 
 cdef int decode_put(const uint8_t *p, size_t n, PutReq *out) noexcept nogil:
-    cdef Fields f = fields_of(p, n)
+    cdef Fields fields = fields_of(p, n)
     memset(out, 0, sizeof(PutReq))
-    while next_field(&f):
-        read_bytes(&f, 1, &out.key)
-        read_bytes(&f, 2, &out.value)
-        read_int(&f, 3, &out.lease)
-        read_bool(&f, 4, &out.prev_kv)
-        read_bool(&f, 5, &out.ignore_value)
-        read_bool(&f, 6, &out.ignore_lease)
-    return decode_status(&f)
+    while next_field(&fields):
+        read_bytes(&fields, 1, &out.key)
+        read_bytes(&fields, 2, &out.value)
+        read_int(&fields, 3, &out.lease)
+        read_bool(&fields, 4, &out.prev_kv)
+        read_bool(&fields, 5, &out.ignore_value)
+        read_bool(&fields, 6, &out.ignore_lease)
+    return decode_status(&fields)
 
 
 cdef int decode_range(const uint8_t *p, size_t n, RangeReq *out) noexcept nogil:
-    cdef Fields f = fields_of(p, n)
+    cdef Fields fields = fields_of(p, n)
     memset(out, 0, sizeof(RangeReq))
-    while next_field(&f):
-        read_bytes(&f, 1, &out.key)
-        read_bytes(&f, 2, &out.range_end)
-        read_int(&f, 3, &out.limit)
-        read_int(&f, 4, &out.revision)
-        read_enum(&f, 5, &out.sort_order)
-        read_enum(&f, 6, &out.sort_target)
-        read_bool(&f, 7, &out.serializable)
-        read_bool(&f, 8, &out.keys_only)
-        read_bool(&f, 9, &out.count_only)
-        read_int(&f, 10, &out.min_mod_revision)
-        read_int(&f, 11, &out.max_mod_revision)
-        read_int(&f, 12, &out.min_create_revision)
-        read_int(&f, 13, &out.max_create_revision)
-        read_bool(&f, 1000, &out.stamps)
-        read_int(&f, 1001, &out.time_ms)
-    return decode_status(&f)
+    while next_field(&fields):
+        read_bytes(&fields, 1, &out.key)
+        read_bytes(&fields, 2, &out.range_end)
+        read_int(&fields, 3, &out.limit)
+        read_int(&fields, 4, &out.revision)
+        read_enum(&fields, 5, &out.sort_order)
+        read_enum(&fields, 6, &out.sort_target)
+        read_bool(&fields, 7, &out.serializable)
+        read_bool(&fields, 8, &out.keys_only)
+        read_bool(&fields, 9, &out.count_only)
+        read_int(&fields, 10, &out.min_mod_revision)
+        read_int(&fields, 11, &out.max_mod_revision)
+        read_int(&fields, 12, &out.min_create_revision)
+        read_int(&fields, 13, &out.max_create_revision)
+        read_bool(&fields, 1000, &out.stamps)
+        read_int(&fields, 1001, &out.time_ms)
+    return decode_status(&fields)
 
 
 cdef int decode_delete_range(const uint8_t *p, size_t n, DeleteReq *out) noexcept nogil:
-    cdef Fields f = fields_of(p, n)
+    cdef Fields fields = fields_of(p, n)
     memset(out, 0, sizeof(DeleteReq))
-    while next_field(&f):
-        read_bytes(&f, 1, &out.key)
-        read_bytes(&f, 2, &out.range_end)
-        read_bool(&f, 3, &out.prev_kv)
-    return decode_status(&f)
+    while next_field(&fields):
+        read_bytes(&fields, 1, &out.key)
+        read_bytes(&fields, 2, &out.range_end)
+        read_bool(&fields, 3, &out.prev_kv)
+    return decode_status(&fields)
 
 
 cdef int decode_compact(const uint8_t *p, size_t n, CompactReq *out) noexcept nogil:
-    cdef Fields f = fields_of(p, n)
+    cdef Fields fields = fields_of(p, n)
     memset(out, 0, sizeof(CompactReq))
-    while next_field(&f):
-        read_int(&f, 1, &out.revision)
-        read_bool(&f, 2, &out.physical)
-    return decode_status(&f)
+    while next_field(&fields):
+        read_int(&fields, 1, &out.revision)
+        read_bool(&fields, 2, &out.physical)
+    return decode_status(&fields)
 
 
 cdef int decode_kv(const uint8_t *p, size_t n, KeyValue *out) noexcept nogil:
-    cdef Fields f = fields_of(p, n)
+    cdef Fields fields = fields_of(p, n)
     memset(out, 0, sizeof(KeyValue))
-    while next_field(&f):
-        read_bytes(&f, 1, &out.key)
-        read_int(&f, 2, &out.create_revision)
-        read_int(&f, 3, &out.mod_revision)
-        read_int(&f, 4, &out.version)
-        read_bytes(&f, 5, &out.value)
-        read_int(&f, 6, &out.lease)
-    return decode_status(&f)
+    while next_field(&fields):
+        read_bytes(&fields, 1, &out.key)
+        read_int(&fields, 2, &out.create_revision)
+        read_int(&fields, 3, &out.mod_revision)
+        read_int(&fields, 4, &out.version)
+        read_bytes(&fields, 5, &out.value)
+        read_int(&fields, 6, &out.lease)
+    return decode_status(&fields)
 
 
 cdef int decode_session(const uint8_t *p, size_t n, SessionReq *out) noexcept nogil:
-    cdef Fields f = fields_of(p, n)
+    cdef Fields fields = fields_of(p, n)
     memset(out, 0, sizeof(SessionReq))
-    while next_field(&f):
-        read_int(&f, 1, <int64_t *>&out.session)
-        read_bool(&f, 2, &out.gateway)
-        read_bytes(&f, 3, &out.client_name)
-    return decode_status(&f)
+    while next_field(&fields):
+        read_int(&fields, 1, <int64_t *>&out.session)
+        read_bool(&fields, 2, &out.gateway)
+        read_bytes(&fields, 3, &out.client_name)
+    return decode_status(&fields)
 
 
 cdef int decode_alarm(const uint8_t *p, size_t n, AlarmReq *out) noexcept nogil:
-    cdef Fields f = fields_of(p, n)
+    cdef Fields fields = fields_of(p, n)
     memset(out, 0, sizeof(AlarmReq))
-    while next_field(&f):
-        read_enum(&f, 1, &out.action)
-        read_int(&f, 2, <int64_t *>&out.member_id)
-        read_enum(&f, 3, &out.alarm)
-    return decode_status(&f)
+    while next_field(&fields):
+        read_enum(&fields, 1, &out.action)
+        read_int(&fields, 2, <int64_t *>&out.member_id)
+        read_enum(&fields, 3, &out.alarm)
+    return decode_status(&fields)
 
 
 # --- transactions -------------------------------------------------------------------------------
 
 cdef int decode_compare(kv_slice body, Compare *out) noexcept nogil:
-    cdef Fields f = fields_of(body.p, body.n)
+    cdef Fields fields = fields_of(body.p, body.n)
     memset(out, 0, sizeof(Compare))
-    while next_field(&f):
-        read_enum(&f, 1, &out.result)
-        read_enum(&f, 2, &out.target)
-        read_bytes(&f, 3, &out.key)
-        read_bytes(&f, 64, &out.range_end)
-        if delimited_number(&f) == UNION_VALUE:
-            out.value = f.data
+    while next_field(&fields):
+        read_enum(&fields, 1, &out.result)
+        read_enum(&fields, 2, &out.target)
+        read_bytes(&fields, 3, &out.key)
+        read_bytes(&fields, 64, &out.range_end)
+        if delimited_number(&fields) == UNION_VALUE:
+            out.value = fields.data
             out.union_case = UNION_VALUE
-        elif f.tag & 7 == WIRE_VARINT and f.tag >> 3 in (UNION_VERSION, UNION_CREATE, UNION_MOD, UNION_LEASE):
-            out.number = <int64_t>f.value
-            out.union_case = f.tag >> 3
-    return decode_status(&f)
+        elif (fields.tag & 7 == WIRE_VARINT
+              and fields.tag >> 3 in (UNION_VERSION, UNION_CREATE, UNION_MOD, UNION_LEASE)):
+            out.number = <int64_t>fields.value
+            out.union_case = fields.tag >> 3
+    return decode_status(&fields)
 
 
 cdef int copy_message(uint8_t *dst, kv_slice body) noexcept nogil:
     """Copies a message and checks that it consists of complete fields."""
-    cdef Fields f = fields_of(dst, body.n)
+    cdef Fields fields = fields_of(dst, body.n)
     memmove(dst, body.p, body.n)
-    while next_field(&f):
+    while next_field(&fields):
         pass
-    return decode_status(&f)
+    return decode_status(&fields)
 
 
 cdef inline int decode_member(kv_slice body, Op *op, int depth, bint is_copy,
@@ -207,13 +208,13 @@ cdef int decode_op(kv_slice body, Op *out, int depth, bint is_copy, kv_arena *ar
     of them and merging their lists would take quadratic time. If `body` is part of such a copy, it
     is joined in place, so that memory does not grow with the depth.
     """
-    cdef Fields f = fields_of(body.p, body.n)
+    cdef Fields fields = fields_of(body.p, body.n)
     cdef kv_slice member = kv_slice(NULL, 0)
     cdef uint8_t *joined = <uint8_t *>body.p if is_copy else NULL
     cdef int kind, code = CODE_OK
     memset(out, 0, sizeof(Op))
-    while code == CODE_OK and next_field(&f):
-        kind = delimited_number(&f)
+    while code == CODE_OK and next_field(&fields):
+        kind = delimited_number(&fields)
         if not OP_RANGE <= kind <= OP_TXN:
             continue
         if kind != out.kind:
@@ -222,52 +223,53 @@ cdef int decode_op(kv_slice body, Op *out, int depth, bint is_copy, kv_arena *ar
             out.kind = kind
             member.n = 0
         if member.n == 0:
-            member = f.data
-        elif f.data.n:
-            joined = joined or <uint8_t *>kv_arena_alloc(arena, member.n + (f.r.end - f.data.p))
+            member = fields.data
+        elif fields.data.n:
+            joined = joined or <uint8_t *>kv_arena_alloc(
+                arena, member.n + (fields.reader.end - fields.data.p))
             if joined == NULL:
                 return CODE_UNAVAILABLE
             if member.p != joined:
                 code = copy_message(joined, member)
-            code = code or copy_message(joined + member.n, f.data)
-            member = kv_slice(joined, member.n + f.data.n)
-    return (code or decode_status(&f)
+            code = code or copy_message(joined + member.n, fields.data)
+            member = kv_slice(joined, member.n + fields.data.n)
+    return (code or decode_status(&fields)
             or decode_member(member, out, depth, is_copy or member.p == joined, arena))
 
 
 cdef int decode_txn_level(kv_slice body, TxnReq *out, int depth, bint is_copy,
                           kv_arena *arena) noexcept nogil:
     """Counts the items and checks their framing, then fills arrays of exactly that size."""
-    cdef Fields f = fields_of(body.p, body.n)
+    cdef Fields fields = fields_of(body.p, body.n)
     cdef size_t compares = 0, successes = 0, failures = 0
     cdef int code = CODE_OK
     memset(out, 0, sizeof(TxnReq))
     if depth > txn_depth_max:
         return CODE_NESTED_TOO_DEEP
-    while next_field(&f):
-        if delimited_number(&f) == FIELD_TXN_COMPARE:
+    while next_field(&fields):
+        if delimited_number(&fields) == FIELD_TXN_COMPARE:
             compares += 1
-        if delimited_number(&f) == FIELD_TXN_SUCCESS:
+        if delimited_number(&fields) == FIELD_TXN_SUCCESS:
             successes += 1
-        if delimited_number(&f) == FIELD_TXN_FAILURE:
+        if delimited_number(&fields) == FIELD_TXN_FAILURE:
             failures += 1
-    if f.r.bad:
+    if fields.reader.bad:
         return CODE_MALFORMED
     out.compare = <Compare *>kv_arena_alloc(arena, compares * sizeof(Compare))
     out.success = <Op *>kv_arena_alloc(arena, successes * sizeof(Op))
     out.failure = <Op *>kv_arena_alloc(arena, failures * sizeof(Op))
     if arena.err:
         return CODE_UNAVAILABLE
-    f = fields_of(body.p, body.n)
-    while code == CODE_OK and next_field(&f):
-        if delimited_number(&f) == FIELD_TXN_COMPARE:
-            code = decode_compare(f.data, out.compare + out.compare_n)
+    fields = fields_of(body.p, body.n)
+    while code == CODE_OK and next_field(&fields):
+        if delimited_number(&fields) == FIELD_TXN_COMPARE:
+            code = decode_compare(fields.data, out.compare + out.compare_n)
             out.compare_n += 1
-        elif delimited_number(&f) == FIELD_TXN_SUCCESS:
-            code = decode_op(f.data, out.success + out.success_n, depth, is_copy, arena)
+        elif delimited_number(&fields) == FIELD_TXN_SUCCESS:
+            code = decode_op(fields.data, out.success + out.success_n, depth, is_copy, arena)
             out.success_n += 1
-        elif delimited_number(&f) == FIELD_TXN_FAILURE:
-            code = decode_op(f.data, out.failure + out.failure_n, depth, is_copy, arena)
+        elif delimited_number(&fields) == FIELD_TXN_FAILURE:
+            code = decode_op(fields.data, out.failure + out.failure_n, depth, is_copy, arena)
             out.failure_n += 1
     return code
 
@@ -283,11 +285,11 @@ cdef void batch_iter(BatchIter *it, const uint8_t *p, size_t n) noexcept nogil:
 
 
 cdef int next_in_batch(BatchIter *it, kv_slice *item) noexcept nogil:
-    cdef Fields f = fields_of(it.p, it.end - it.p)
-    cdef int found = next_repeated(&f, FIELD_PUT_BATCH_PUTS)      # the same in a TxnBatch
-    it.p = f.r.p
-    item[0] = f.data
-    return -1 if f.r.bad else found
+    cdef Fields fields = fields_of(it.p, it.end - it.p)
+    cdef int found = next_repeated(&fields, FIELD_PUT_BATCH_PUTS)      # the same in a TxnBatch
+    it.p = fields.reader.p
+    item[0] = fields.data
+    return -1 if fields.reader.bad else found
 
 
 # --- encoders -----------------------------------------------------------------------------------
@@ -307,125 +309,126 @@ cdef uint8_t *kv_write(uint8_t *dst, const KeyValue *kv) noexcept nogil:
     return write_int_field(dst, TAG_KEY_VALUE_LEASE, <uint64_t>kv.lease)
 
 
-cdef size_t header_size(const RespHeader *h) noexcept nogil:
-    return (int_field_size(h.cluster_id) + int_field_size(h.member_id)
-            + int_field_size(<uint64_t>h.revision) + int_field_size(h.raft_term))
+cdef size_t header_size(const RespHeader *header) noexcept nogil:
+    return (int_field_size(header.cluster_id) + int_field_size(header.member_id)
+            + int_field_size(<uint64_t>header.revision) + int_field_size(header.raft_term))
 
 
-cdef inline uint8_t *insert_gap(kv_buf *b, size_t at, size_t n) noexcept nogil:
+cdef inline uint8_t *insert_gap(kv_buf *buf, size_t at, size_t n) noexcept nogil:
     """Inserts n bytes at offset `at` and returns their address, or NULL if out of memory."""
-    cdef size_t tail = b.n - at
-    if b.err or kv_buf_grow(b, n) == NULL:
+    cdef size_t tail = buf.n - at
+    if buf.err or kv_buf_grow(buf, n) == NULL:
         return NULL
     if n and tail:
-        memmove(b.p + at + n, b.p + at, tail)
-    return b.p + at
+        memmove(buf.p + at + n, buf.p + at, tail)
+    return buf.p + at
 
 
-cdef void insert_header(kv_buf *b, size_t at, const RespHeader *h) noexcept nogil:
-    if h == NULL:
+cdef void insert_header(kv_buf *buf, size_t at, const RespHeader *header) noexcept nogil:
+    if header == NULL:
         return
-    cdef size_t n = header_size(h)
-    cdef uint8_t *d = insert_gap(b, at, n + 2)
-    if d == NULL:
+    cdef size_t n = header_size(header)
+    cdef uint8_t *dst = insert_gap(buf, at, n + 2)
+    if dst == NULL:
         return
-    d[0] = TAG_RANGE_RESPONSE_HEADER      # the same in every response
-    d[1] = <uint8_t>n          # at most 44: one byte
-    d = write_int_field(d + 2, TAG_RESPONSE_HEADER_CLUSTER_ID, h.cluster_id)
-    d = write_int_field(d, TAG_RESPONSE_HEADER_MEMBER_ID, h.member_id)
-    d = write_int_field(d, TAG_RESPONSE_HEADER_REVISION, <uint64_t>h.revision)
-    write_int_field(d, TAG_RESPONSE_HEADER_RAFT_TERM, h.raft_term)
+    dst[0] = TAG_RANGE_RESPONSE_HEADER      # the same in every response
+    dst[1] = <uint8_t>n          # at most 44: one byte
+    dst = write_int_field(dst + 2, TAG_RESPONSE_HEADER_CLUSTER_ID, header.cluster_id)
+    dst = write_int_field(dst, TAG_RESPONSE_HEADER_MEMBER_ID, header.member_id)
+    dst = write_int_field(dst, TAG_RESPONSE_HEADER_REVISION, <uint64_t>header.revision)
+    write_int_field(dst, TAG_RESPONSE_HEADER_RAFT_TERM, header.raft_term)
 
 
-cdef void put_header(kv_buf *b, const RespHeader *h) noexcept nogil:
-    insert_header(b, b.n, h)
+cdef void put_header(kv_buf *buf, const RespHeader *header) noexcept nogil:
+    insert_header(buf, buf.n, header)
 
 
-cdef void put_put_response(kv_buf *b, const RespHeader *h, kv_slice prev_kv) noexcept nogil:
-    put_header(b, h)
+cdef void put_put_response(kv_buf *buf, const RespHeader *header, kv_slice prev_kv) noexcept nogil:
+    put_header(buf, header)
     if prev_kv.p != NULL:
-        put_message_field(b, TAG_PUT_RESPONSE_PREV_KV, prev_kv.p, prev_kv.n)
+        put_message_field(buf, TAG_PUT_RESPONSE_PREV_KV, prev_kv.p, prev_kv.n)
 
 
 cdef void add_prev_kv(kv_buf *fields, kv_slice raw_kv) noexcept nogil:
     put_message_field(fields, TAG_DELETE_RANGE_RESPONSE_PREV_KVS, raw_kv.p, raw_kv.n)
 
 
-cdef void put_delete_response(kv_buf *b, const RespHeader *h, int64_t deleted,
+cdef void put_delete_response(kv_buf *buf, const RespHeader *header, int64_t deleted,
                               const uint8_t *prev_fields, size_t prev_n) noexcept nogil:
-    put_header(b, h)
-    put_int_field(b, TAG_DELETE_RANGE_RESPONSE_DELETED, <uint64_t>deleted)
-    kv_put_bytes(b, prev_fields, prev_n)
+    put_header(buf, header)
+    put_int_field(buf, TAG_DELETE_RANGE_RESPONSE_DELETED, <uint64_t>deleted)
+    kv_put_bytes(buf, prev_fields, prev_n)
 
 
-cdef void range_add(kv_buf *b, kv_slice raw_kv) noexcept nogil:
-    put_message_field(b, TAG_RANGE_RESPONSE_KVS, raw_kv.p, raw_kv.n)
+cdef void range_add(kv_buf *buf, kv_slice raw_kv) noexcept nogil:
+    put_message_field(buf, TAG_RANGE_RESPONSE_KVS, raw_kv.p, raw_kv.n)
 
 
-cdef int range_add_keys_only(kv_buf *b, kv_slice raw_kv) noexcept nogil:
+cdef int range_add_keys_only(kv_buf *buf, kv_slice raw_kv) noexcept nogil:
     cdef KeyValue kv
     if decode_kv(raw_kv.p, raw_kv.n, &kv) != CODE_OK:
         return -1
     kv.value.n = 0
-    kv_put_u8(b, TAG_RANGE_RESPONSE_KVS)
-    kv_put_varint(b, kv_size(&kv))
-    cdef uint8_t *d = kv_buf_grow(b, kv_size(&kv))
-    if d != NULL:
-        kv_write(d, &kv)
+    kv_put_u8(buf, TAG_RANGE_RESPONSE_KVS)
+    kv_put_varint(buf, kv_size(&kv))
+    cdef uint8_t *dst = kv_buf_grow(buf, kv_size(&kv))
+    if dst != NULL:
+        kv_write(dst, &kv)
     return 0
 
 
-cdef void range_finish(kv_buf *b, const RangeReq *r, bint more, int64_t count) noexcept nogil:
-    put_int_field(b, TAG_RANGE_RESPONSE_MORE, 1 if more else 0)
-    put_int_field(b, TAG_RANGE_RESPONSE_COUNT, <uint64_t>count)
-    if r.time_ms:
-        kv_put_varint(b, FIELD_REVISION_AT_TIME << 3)
-        kv_put_varint(b, r.revision)
+cdef void range_finish(kv_buf *buf, const RangeReq *request, bint more,
+                       int64_t count) noexcept nogil:
+    put_int_field(buf, TAG_RANGE_RESPONSE_MORE, 1 if more else 0)
+    put_int_field(buf, TAG_RANGE_RESPONSE_COUNT, <uint64_t>count)
+    if request.time_ms:
+        kv_put_varint(buf, FIELD_REVISION_AT_TIME << 3)
+        kv_put_varint(buf, request.revision)
 
 
-cdef size_t range_finish_size(const RangeReq *r, bint more, int64_t count) noexcept nogil:
+cdef size_t range_finish_size(const RangeReq *request, bint more, int64_t count) noexcept nogil:
     return (int_field_size(more) + int_field_size(count)
-            + (2 + kv_varint_size(r.revision) if r.time_ms else 0))
+            + (2 + kv_varint_size(request.revision) if request.time_ms else 0))
 
 
-cdef void txn_begin(kv_buf *b, const RespHeader *h, bint succeeded) noexcept nogil:
-    put_header(b, h)
-    put_int_field(b, TAG_TXN_RESPONSE_SUCCEEDED, 1 if succeeded else 0)
+cdef void txn_begin(kv_buf *buf, const RespHeader *header, bint succeeded) noexcept nogil:
+    put_header(buf, header)
+    put_int_field(buf, TAG_TXN_RESPONSE_SUCCEEDED, 1 if succeeded else 0)
 
 
-cdef size_t op_open(kv_buf *b, int kind) noexcept nogil:
+cdef size_t op_open(kv_buf *buf, int kind) noexcept nogil:
     """Reserves two tags and two one-byte lengths, for the ResponseOp and for its member.
 
     For OP_NONE, the first two bytes are already a complete, empty ResponseOp.
     """
-    cdef size_t open_at = b.n + 2
-    kv_put_bytes(b, b"\x1a\0\0\0", 2 if kind == OP_NONE else 4)
+    cdef size_t open_at = buf.n + 2
+    kv_put_bytes(buf, b"\x1a\0\0\0", 2 if kind == OP_NONE else 4)
     return open_at
 
 
-cdef void op_close(kv_buf *b, int kind, size_t open_at) noexcept nogil:
+cdef void op_close(kv_buf *buf, int kind, size_t open_at) noexcept nogil:
     """Fills in both lengths. If they need more space, the response moves once (0.05 ms per MiB)."""
     if kind == OP_NONE:
         return
-    cdef size_t inner = b.n - open_at - 2
+    cdef size_t inner = buf.n - open_at - 2
     cdef size_t outer = 1 + kv_varint_size(inner) + inner
-    cdef uint8_t *d = insert_gap(b, open_at, kv_varint_size(inner) + kv_varint_size(outer) - 2)
-    if d != NULL:
-        d = kv_varint_write(d - 1, outer)
-        d[0] = <uint8_t>(kind << 3 | WIRE_DELIMITED)
-        kv_varint_write(d + 1, inner)
+    cdef uint8_t *dst = insert_gap(buf, open_at, kv_varint_size(inner) + kv_varint_size(outer) - 2)
+    if dst != NULL:
+        dst = kv_varint_write(dst - 1, outer)
+        dst[0] = <uint8_t>(kind << 3 | WIRE_DELIMITED)
+        kv_varint_write(dst + 1, inner)
 
 
-cdef void batch_refuse(kv_buf *b, uint32_t index, uint32_t code) noexcept nogil:
-    put_int_pair(b, TAG_BATCH_RESPONSE_REFUSED, index, code)
+cdef void batch_refuse(kv_buf *buf, uint32_t index, uint32_t code) noexcept nogil:
+    put_int_pair(buf, TAG_BATCH_RESPONSE_REFUSED, index, code)
 
 
-cdef void batch_finish(kv_buf *b, int64_t first_revision, int64_t last_revision,
+cdef void batch_finish(kv_buf *buf, int64_t first_revision, int64_t last_revision,
                        uint64_t applied) noexcept nogil:
-    put_int_field(b, TAG_BATCH_RESPONSE_FIRST_REVISION, <uint64_t>first_revision)
-    put_int_field(b, TAG_BATCH_RESPONSE_LAST_REVISION, <uint64_t>last_revision)
-    put_int_field(b, TAG_BATCH_RESPONSE_APPLIED, applied)
+    put_int_field(buf, TAG_BATCH_RESPONSE_FIRST_REVISION, <uint64_t>first_revision)
+    put_int_field(buf, TAG_BATCH_RESPONSE_LAST_REVISION, <uint64_t>last_revision)
+    put_int_field(buf, TAG_BATCH_RESPONSE_APPLIED, applied)
 
 
-cdef void alarm_add(kv_buf *b, uint64_t member_id, int32_t alarm) noexcept nogil:
-    put_int_pair(b, TAG_ALARM_RESPONSE_ALARMS, member_id, <uint64_t><int64_t>alarm)
+cdef void alarm_add(kv_buf *buf, uint64_t member_id, int32_t alarm) noexcept nogil:
+    put_int_pair(buf, TAG_ALARM_RESPONSE_ALARMS, member_id, <uint64_t><int64_t>alarm)

@@ -21,7 +21,7 @@ cdef int decode_lease_grant(const uint8_t *p, size_t n, LeaseReq *out) noexcept 
 # LeaseRevokeRequest, LeaseKeepAliveRequest, LeaseTimeToLiveRequest
 cdef int decode_lease(const uint8_t *p, size_t n, LeaseReq *out) noexcept nogil
 # Reads a LeaseCheckpointRequest. Returns 1 and sets *out, 0 at the end, or -1 if malformed.
-cdef int next_checkpoint(kv_rd *r, LeaseCheckpoint *out) noexcept nogil
+cdef int next_checkpoint(kv_rd *reader, LeaseCheckpoint *out) noexcept nogil
 # Checks that a lease request of the log decodes. Other kinds yield CODE_UNKNOWN_KIND.
 cdef int check_lease_request(int kind, const uint8_t *p, size_t n) noexcept nogil
 
@@ -32,9 +32,9 @@ cdef int lease_grant_complete(const uint8_t *p, size_t n, int64_t new_id, int64_
                               kv_buf *added) noexcept nogil
 
 # The fields after the header of a LeaseGrantResponse or LeaseKeepAliveResponse.
-cdef void put_lease_response(kv_buf *b, int64_t id, int64_t ttl) noexcept nogil
+cdef void put_lease_response(kv_buf *buf, int64_t id, int64_t ttl) noexcept nogil
 # The same for a LeaseTimeToLiveResponse. Add its keys with put_lease_key.
-cdef void put_time_to_live(kv_buf *b, int64_t id, int64_t ttl, int64_t granted) noexcept nogil
-cdef void put_lease_key(kv_buf *b, kv_slice key) noexcept nogil
+cdef void put_time_to_live(kv_buf *buf, int64_t id, int64_t ttl, int64_t granted) noexcept nogil
+cdef void put_lease_key(kv_buf *buf, kv_slice key) noexcept nogil
 # Appends one LeaseStatus to a LeaseLeasesResponse.
-cdef void put_lease_status(kv_buf *b, int64_t id) noexcept nogil
+cdef void put_lease_status(kv_buf *buf, int64_t id) noexcept nogil

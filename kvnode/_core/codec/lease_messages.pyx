@@ -31,12 +31,12 @@ from kvnode._core.shared.codes cimport (
 
 cdef int decode_int_pair(kv_slice body, int64_t *x, int64_t *y) noexcept nogil:
     """Decodes a message whose fields 1 and 2 are integers."""
-    cdef Fields f = fields_of(body.p, body.n)
+    cdef Fields fields = fields_of(body.p, body.n)
     x[0] = y[0] = 0
-    while next_field(&f):
-        read_int(&f, 1, x)
-        read_int(&f, 2, y)
-    return decode_status(&f)
+    while next_field(&fields):
+        read_int(&fields, 1, x)
+        read_int(&fields, 2, y)
+    return decode_status(&fields)
 
 
 cdef int decode_lease_grant(const uint8_t *p, size_t n, LeaseReq *out) noexcept nogil:
@@ -45,26 +45,26 @@ cdef int decode_lease_grant(const uint8_t *p, size_t n, LeaseReq *out) noexcept 
 
 
 cdef int decode_lease(const uint8_t *p, size_t n, LeaseReq *out) noexcept nogil:
-    cdef Fields f = fields_of(p, n)
+    cdef Fields fields = fields_of(p, n)
     out[0] = LeaseReq(id=0, ttl=0, keys=False)
-    while next_field(&f):
-        read_int(&f, 1, &out.id)
-        read_bool(&f, 2, &out.keys)
-    return decode_status(&f)
+    while next_field(&fields):
+        read_int(&fields, 1, &out.id)
+        read_bool(&fields, 2, &out.keys)
+    return decode_status(&fields)
 
 
-cdef int next_checkpoint(kv_rd *r, LeaseCheckpoint *out) noexcept nogil:
-    cdef Fields f = fields_of(r.p, kv_rd_left(r))
-    if not next_repeated(&f, FIELD_LEASE_CHECKPOINT_CHECKPOINTS):
-        return -1 if f.r.bad else 0
-    r[0] = f.r
-    return -1 if decode_int_pair(f.data, &out.id, &out.remaining) else 1
+cdef int next_checkpoint(kv_rd *reader, LeaseCheckpoint *out) noexcept nogil:
+    cdef Fields fields = fields_of(reader.p, kv_rd_left(reader))
+    if not next_repeated(&fields, FIELD_LEASE_CHECKPOINT_CHECKPOINTS):
+        return -1 if fields.reader.bad else 0
+    reader[0] = fields.reader
+    return -1 if decode_int_pair(fields.data, &out.id, &out.remaining) else 1
 
 
 cdef int check_lease_request(int kind, const uint8_t *p, size_t n) noexcept nogil:
     cdef LeaseCheckpoint point
     cdef LeaseReq req
-    cdef kv_rd r = kv_rd(p, p + n, 0)
+    cdef kv_rd reader = kv_rd(p, p + n, 0)
     cdef int rc = 1
     if kind == KIND_LEASE_GRANT:
         return decode_lease_grant(p, n, &req)
@@ -73,7 +73,7 @@ cdef int check_lease_request(int kind, const uint8_t *p, size_t n) noexcept nogi
     if kind != KIND_LEASE_CHECKPOINT:
         return CODE_UNKNOWN_KIND
     while rc == 1:
-        rc = next_checkpoint(&r, &point)
+        rc = next_checkpoint(&reader, &point)
     return CODE_OK if rc == 0 else CODE_MALFORMED
 
 
@@ -89,19 +89,19 @@ cdef int lease_grant_complete(const uint8_t *p, size_t n, int64_t new_id, int64_
     return CODE_OK
 
 
-cdef void put_lease_response(kv_buf *b, int64_t id, int64_t ttl) noexcept nogil:
-    put_int_field(b, TAG_LEASE_GRANT_RESPONSE_ID, id)
-    put_int_field(b, TAG_LEASE_GRANT_RESPONSE_TTL, ttl)
+cdef void put_lease_response(kv_buf *buf, int64_t id, int64_t ttl) noexcept nogil:
+    put_int_field(buf, TAG_LEASE_GRANT_RESPONSE_ID, id)
+    put_int_field(buf, TAG_LEASE_GRANT_RESPONSE_TTL, ttl)
 
 
-cdef void put_time_to_live(kv_buf *b, int64_t id, int64_t ttl, int64_t granted) noexcept nogil:
-    put_lease_response(b, id, ttl)
-    put_int_field(b, TAG_LEASE_TIME_TO_LIVE_RESPONSE_GRANTED_TTL, granted)
+cdef void put_time_to_live(kv_buf *buf, int64_t id, int64_t ttl, int64_t granted) noexcept nogil:
+    put_lease_response(buf, id, ttl)
+    put_int_field(buf, TAG_LEASE_TIME_TO_LIVE_RESPONSE_GRANTED_TTL, granted)
 
 
-cdef void put_lease_key(kv_buf *b, kv_slice key) noexcept nogil:
-    put_message_field(b, TAG_LEASE_TIME_TO_LIVE_RESPONSE_KEYS, key.p, key.n)
+cdef void put_lease_key(kv_buf *buf, kv_slice key) noexcept nogil:
+    put_message_field(buf, TAG_LEASE_TIME_TO_LIVE_RESPONSE_KEYS, key.p, key.n)
 
 
-cdef void put_lease_status(kv_buf *b, int64_t id) noexcept nogil:
-    put_int_pair(b, TAG_LEASE_LEASES_RESPONSE_LEASES, id, 0)
+cdef void put_lease_status(kv_buf *buf, int64_t id) noexcept nogil:
+    put_int_pair(buf, TAG_LEASE_LEASES_RESPONSE_LEASES, id, 0)

@@ -33,14 +33,14 @@ def decode_fields(bytes message not None, error=DecodeError) -> list:
 
     Errors: `error` if the message is malformed. Pass CorruptionError for stored messages.
     """
-    cdef Fields f = fields_of(message, len(message))
+    cdef Fields fields = fields_of(message, len(message))
     out = []
-    while next_field(&f):
-        if f.tag & 7 == WIRE_VARINT:
-            out.append((f.tag >> 3, f.value))
-        elif f.tag & 7 == WIRE_DELIMITED:
-            out.append((f.tag >> 3, bytes_of(f.data)))
-    if f.r.bad:
+    while next_field(&fields):
+        if fields.tag & 7 == WIRE_VARINT:
+            out.append((fields.tag >> 3, fields.value))
+        elif fields.tag & 7 == WIRE_DELIMITED:
+            out.append((fields.tag >> 3, bytes_of(fields.data)))
+    if fields.reader.bad:
         raise error("a protobuf message is truncated or malformed")
     return out
 
@@ -48,30 +48,30 @@ def decode_fields(bytes message not None, error=DecodeError) -> list:
 def encode_put(bytes key not None, bytes value not None, int64_t lease=0, bint prev_kv=False,
                bint ignore_value=False, bint ignore_lease=False):
     """Encodes a PutRequest."""
-    cdef kv_buf b = empty_buf()
-    put_bytes_field(&b, TAG_PUT_KEY, slice_of(key))
-    put_bytes_field(&b, TAG_PUT_VALUE, slice_of(value))
-    put_int_field(&b, TAG_PUT_LEASE, <uint64_t>lease)
-    put_int_field(&b, TAG_PUT_PREV_KV, prev_kv)
-    put_int_field(&b, TAG_PUT_IGNORE_VALUE, ignore_value)
-    put_int_field(&b, TAG_PUT_IGNORE_LEASE, ignore_lease)
-    return take_bytes(&b)
+    cdef kv_buf buf = empty_buf()
+    put_bytes_field(&buf, TAG_PUT_KEY, slice_of(key))
+    put_bytes_field(&buf, TAG_PUT_VALUE, slice_of(value))
+    put_int_field(&buf, TAG_PUT_LEASE, <uint64_t>lease)
+    put_int_field(&buf, TAG_PUT_PREV_KV, prev_kv)
+    put_int_field(&buf, TAG_PUT_IGNORE_VALUE, ignore_value)
+    put_int_field(&buf, TAG_PUT_IGNORE_LEASE, ignore_lease)
+    return take_bytes(&buf)
 
 
 def encode_lease(int64_t id, bint keys=False):
     """Encodes a LeaseRevokeRequest, LeaseKeepAliveRequest or LeaseTimeToLiveRequest."""
-    cdef kv_buf b = empty_buf()
-    put_int_field(&b, TAG_LEASE_TIME_TO_LIVE_ID, <uint64_t>id)
-    put_int_field(&b, TAG_LEASE_TIME_TO_LIVE_KEYS, keys)
-    return take_bytes(&b)
+    cdef kv_buf buf = empty_buf()
+    put_int_field(&buf, TAG_LEASE_TIME_TO_LIVE_ID, <uint64_t>id)
+    put_int_field(&buf, TAG_LEASE_TIME_TO_LIVE_KEYS, keys)
+    return take_bytes(&buf)
 
 
 def encode_checkpoints(points):
     """Encodes a LeaseCheckpointRequest from (id, remaining seconds) pairs."""
-    cdef kv_buf b = empty_buf()
+    cdef kv_buf buf = empty_buf()
     for id, remaining in points:
-        put_int_pair(&b, TAG_LEASE_CHECKPOINT_CHECKPOINTS, <int64_t>id, <int64_t>remaining)
-    return take_bytes(&b)
+        put_int_pair(&buf, TAG_LEASE_CHECKPOINT_CHECKPOINTS, <int64_t>id, <int64_t>remaining)
+    return take_bytes(&buf)
 
 
 def encode_range(bytes key not None, bytes range_end not None=b"", int64_t limit=0,
@@ -80,70 +80,71 @@ def encode_range(bytes key not None, bytes range_end not None=b"", int64_t limit
                  int64_t max_mod_revision=0, int64_t min_create_revision=0,
                  int64_t max_create_revision=0):
     """Encodes a RangeRequest."""
-    cdef kv_buf b = empty_buf()
-    put_bytes_field(&b, TAG_RANGE_KEY, slice_of(key))
-    put_bytes_field(&b, TAG_RANGE_RANGE_END, slice_of(range_end))
-    put_int_field(&b, TAG_RANGE_LIMIT, <uint64_t>limit)
-    put_int_field(&b, TAG_RANGE_REVISION, <uint64_t>revision)
-    put_int_field(&b, TAG_RANGE_SORT_ORDER, <uint64_t><int64_t>sort_order)
-    put_int_field(&b, TAG_RANGE_SORT_TARGET, <uint64_t><int64_t>sort_target)
-    put_int_field(&b, TAG_RANGE_SERIALIZABLE, serializable)
-    put_int_field(&b, TAG_RANGE_KEYS_ONLY, keys_only)
-    put_int_field(&b, TAG_RANGE_COUNT_ONLY, count_only)
-    put_int_field(&b, TAG_RANGE_MIN_MOD_REVISION, <uint64_t>min_mod_revision)
-    put_int_field(&b, TAG_RANGE_MAX_MOD_REVISION, <uint64_t>max_mod_revision)
-    put_int_field(&b, TAG_RANGE_MIN_CREATE_REVISION, <uint64_t>min_create_revision)
-    put_int_field(&b, TAG_RANGE_MAX_CREATE_REVISION, <uint64_t>max_create_revision)
-    return take_bytes(&b)
+    cdef kv_buf buf = empty_buf()
+    put_bytes_field(&buf, TAG_RANGE_KEY, slice_of(key))
+    put_bytes_field(&buf, TAG_RANGE_RANGE_END, slice_of(range_end))
+    put_int_field(&buf, TAG_RANGE_LIMIT, <uint64_t>limit)
+    put_int_field(&buf, TAG_RANGE_REVISION, <uint64_t>revision)
+    put_int_field(&buf, TAG_RANGE_SORT_ORDER, <uint64_t><int64_t>sort_order)
+    put_int_field(&buf, TAG_RANGE_SORT_TARGET, <uint64_t><int64_t>sort_target)
+    put_int_field(&buf, TAG_RANGE_SERIALIZABLE, serializable)
+    put_int_field(&buf, TAG_RANGE_KEYS_ONLY, keys_only)
+    put_int_field(&buf, TAG_RANGE_COUNT_ONLY, count_only)
+    put_int_field(&buf, TAG_RANGE_MIN_MOD_REVISION, <uint64_t>min_mod_revision)
+    put_int_field(&buf, TAG_RANGE_MAX_MOD_REVISION, <uint64_t>max_mod_revision)
+    put_int_field(&buf, TAG_RANGE_MIN_CREATE_REVISION, <uint64_t>min_create_revision)
+    put_int_field(&buf, TAG_RANGE_MAX_CREATE_REVISION, <uint64_t>max_create_revision)
+    return take_bytes(&buf)
 
 
 def encode_delete_range(bytes key not None, bytes range_end not None=b"", bint prev_kv=False):
     """Encodes a DeleteRangeRequest."""
-    cdef kv_buf b = empty_buf()
-    put_bytes_field(&b, TAG_DELETE_RANGE_KEY, slice_of(key))
-    put_bytes_field(&b, TAG_DELETE_RANGE_RANGE_END, slice_of(range_end))
-    put_int_field(&b, TAG_DELETE_RANGE_PREV_KV, prev_kv)
-    return take_bytes(&b)
+    cdef kv_buf buf = empty_buf()
+    put_bytes_field(&buf, TAG_DELETE_RANGE_KEY, slice_of(key))
+    put_bytes_field(&buf, TAG_DELETE_RANGE_RANGE_END, slice_of(range_end))
+    put_int_field(&buf, TAG_DELETE_RANGE_PREV_KV, prev_kv)
+    return take_bytes(&buf)
 
 
 def encode_compare(bytes key not None, int result, int target, operand=None,
                    bytes range_end not None=b""):
     """Encodes a Compare. `operand` is an int, or bytes if the target is VALUE. None leaves it
     unset, which compares with 0 or an empty value."""
-    cdef kv_buf b = empty_buf()
-    put_int_field(&b, TAG_COMPARE_RESULT, <uint64_t><int64_t>result)
-    put_int_field(&b, TAG_COMPARE_TARGET, <uint64_t><int64_t>target)
-    put_bytes_field(&b, TAG_COMPARE_KEY, slice_of(key))
+    cdef kv_buf buf = empty_buf()
+    put_int_field(&buf, TAG_COMPARE_RESULT, <uint64_t><int64_t>result)
+    put_int_field(&buf, TAG_COMPARE_TARGET, <uint64_t><int64_t>target)
+    put_bytes_field(&buf, TAG_COMPARE_KEY, slice_of(key))
     # A member of a oneof is written even when it is zero.
     if operand is not None and target == TARGET_VALUE:
-        put_message_field(&b, TAG_COMPARE_VALUE, <bytes?>operand, len(operand))
+        put_message_field(&buf, TAG_COMPARE_VALUE, <bytes?>operand, len(operand))
     elif operand is not None:
-        kv_put_u8(&b, (UNION_VERSION + target) << 3)
-        kv_put_varint(&b, <int64_t>operand)
+        kv_put_u8(&buf, (UNION_VERSION + target) << 3)
+        kv_put_varint(&buf, <int64_t>operand)
     if range_end:
-        kv_put_u8(&b, 0x82)                    # field 64 has the two-byte tag 82 04
-        put_bytes_field(&b, 0x04, slice_of(range_end))
-    return take_bytes(&b)
+        kv_put_u8(&buf, 0x82)                    # field 64 has the two-byte tag 82 04
+        put_bytes_field(&buf, 0x04, slice_of(range_end))
+    return take_bytes(&buf)
 
 
 def encode_op(int kind, bytes request not None):
     """Encodes a RequestOp. `kind` is 1 (range), 2 (put), 3 (delete range) or 4 (transaction)."""
-    cdef kv_buf b = empty_buf()
-    put_message_field(&b, <uint8_t>(kind << 3 | WIRE_DELIMITED), request, len(request))
-    return take_bytes(&b)
+    cdef kv_buf buf = empty_buf()
+    put_message_field(&buf, <uint8_t>(kind << 3 | WIRE_DELIMITED), request, len(request))
+    return take_bytes(&buf)
 
 
 def encode_txn(compare=(), success=(), failure=()):
     """Encodes a TxnRequest from encoded Compare and RequestOp messages."""
-    cdef kv_buf b = empty_buf()
+    cdef kv_buf buf = empty_buf()
     cdef uint8_t tag
     try:
-        for tag, items in ((TAG_TXN_COMPARE, compare), (TAG_TXN_SUCCESS, success), (TAG_TXN_FAILURE, failure)):
+        for tag, items in ((TAG_TXN_COMPARE, compare), (TAG_TXN_SUCCESS, success),
+                           (TAG_TXN_FAILURE, failure)):
             for item in items:
-                put_message_field(&b, tag, <bytes?>item, len(item))
-        return take_bytes(&b)
+                put_message_field(&buf, tag, <bytes?>item, len(item))
+        return take_bytes(&buf)
     finally:
-        kv_buf_free(&b)
+        kv_buf_free(&buf)
 
 
 def encode_batch(messages):
@@ -156,7 +157,7 @@ def encode_put_batch(keys, values):
 
     No object is created per put: 1,000 puts of 32 + 256 bytes take about 15 us.
     """
-    cdef kv_buf b = empty_buf()
+    cdef kv_buf buf = empty_buf()
     cdef kv_slice key, value
     cdef Py_ssize_t i
     cdef list key_list = keys if type(keys) is list else list(keys)
@@ -165,12 +166,12 @@ def encode_put_batch(keys, values):
         raise ValueError(f"{len(key_list)} keys but {len(value_list)} values")
     for i in range(len(key_list)):
         if type(key_list[i]) is not bytes or type(value_list[i]) is not bytes:
-            kv_buf_free(&b)
+            kv_buf_free(&buf)
             raise TypeError("keys and values must be bytes")
         key = slice_of(<bytes>key_list[i])
         value = slice_of(<bytes>value_list[i])
-        kv_put_u8(&b, TAG_PUT_BATCH_PUTS)
-        kv_put_varint(&b, bytes_field_size(key.n) + bytes_field_size(value.n))
-        put_bytes_field(&b, TAG_PUT_KEY, key)
-        put_bytes_field(&b, TAG_PUT_VALUE, value)
-    return take_bytes(&b)
+        kv_put_u8(&buf, TAG_PUT_BATCH_PUTS)
+        kv_put_varint(&buf, bytes_field_size(key.n) + bytes_field_size(value.n))
+        put_bytes_field(&buf, TAG_PUT_KEY, key)
+        put_bytes_field(&buf, TAG_PUT_VALUE, value)
+    return take_bytes(&buf)

@@ -78,35 +78,35 @@ cdef packed struct ResponseHead:
 
 cdef inline const Header *read_header(const uint8_t *p, size_t n) noexcept nogil:
     """Returns the header, or NULL if this is not a native message."""
-    cdef const Header *h = <const Header *>p
-    return h if n >= HEADER_BYTES and h.magic == MAGIC else NULL
+    cdef const Header *header = <const Header *>p
+    return header if n >= HEADER_BYTES and header.magic == MAGIC else NULL
 
 
-cdef inline uint8_t *write_header(uint8_t *d, int opcode, uint32_t count) noexcept nogil:
+cdef inline uint8_t *write_header(uint8_t *dst, int opcode, uint32_t count) noexcept nogil:
     """Writes a message header and returns its end."""
-    cdef Header *h = <Header *>d
-    memset(d, 0, HEADER_BYTES)
-    h.magic = MAGIC
-    h.opcode = <uint8_t>opcode
-    h.count = count
-    return d + HEADER_BYTES
+    cdef Header *header = <Header *>dst
+    memset(dst, 0, HEADER_BYTES)
+    header.magic = MAGIC
+    header.opcode = <uint8_t>opcode
+    header.count = count
+    return dst + HEADER_BYTES
 
 
-cdef inline uint8_t *write_item(uint8_t *d, uint32_t id, int kind, uint32_t size) noexcept nogil:
+cdef inline uint8_t *write_item(uint8_t *dst, uint32_t id, int kind, uint32_t size) noexcept nogil:
     """Writes the header of a request without a session and returns its end."""
-    cdef Item *item = <Item *>d
-    memset(d, 0, ITEM_BYTES)
+    cdef Item *item = <Item *>dst
+    memset(dst, 0, ITEM_BYTES)
     item.id = id
     item.size = size
     item.kind = <uint8_t>kind
-    return d + ITEM_BYTES
+    return dst + ITEM_BYTES
 
 
-cdef inline void write_response(uint8_t *d, uint32_t id, int code, int state,
+cdef inline void write_response(uint8_t *dst, uint32_t id, int code, int state,
                                 size_t size) noexcept nogil:
     """Writes the header of a response whose body has `size` bytes."""
-    cdef ResponseHead *response = <ResponseHead *>d
-    memset(d, 0, RESPONSE_BYTES)
+    cdef ResponseHead *response = <ResponseHead *>dst
+    memset(dst, 0, RESPONSE_BYTES)
     response.id = id
     response.size = <uint32_t>size
     response.code = <uint8_t>code

@@ -36,83 +36,84 @@ cdef size_t fields_max = PUBLISH_FIELDS_MAX
 
 cdef size_t count_fields(kv_slice body, size_t count, bint is_item) noexcept nogil:
     """Adds the fields to `count`, also those inside items and groups. It stops above fields_max."""
-    cdef kv_rd r = kv_rd(body.p, body.p + body.n, 0)
+    cdef kv_rd reader = kv_rd(body.p, body.p + body.n, 0)
     cdef kv_slice item
     cdef uint32_t tag
-    while r.p < r.end and count <= fields_max:
-        tag = next_tag(&r)
+    while reader.p < reader.end and count <= fields_max:
+        tag = next_tag(&reader)
         count += 1
         if (not is_item and tag & 7 == WIRE_DELIMITED
                 and tag >> 3 in (FIELD_PUTS, FIELD_GUARDS, FIELD_EXCLUDED)):
-            next_slice(&r, &item)
-            count = count_fields(item, count, True)
+            next_slice(&reader, &item)
+            count = count_fields(item, count, is_item=True)
         elif tag & 7 not in (WIRE_GROUP_START, WIRE_GROUP_END):
-            skip_field(&r, tag)
+            skip_field(&reader, tag)
     return count
 
 
 cdef int decode_guard(kv_slice body, Guard *out) noexcept nogil:
-    cdef Fields f = fields_of(body.p, body.n)
+    cdef Fields fields = fields_of(body.p, body.n)
     memset(out, 0, sizeof(Guard))
-    while next_field(&f):
-        read_bytes(&f, 1, &out.key)
-        read_bytes(&f, 2, &out.range_end)
-        read_int(&f, 3, &out.count)
-        read_bool(&f, 4, &out.allow_new)
-    return decode_status(&f)
+    while next_field(&fields):
+        read_bytes(&fields, 1, &out.key)
+        read_bytes(&fields, 2, &out.range_end)
+        read_int(&fields, 3, &out.count)
+        read_bool(&fields, 4, &out.allow_new)
+    return decode_status(&fields)
 
 
 cdef int add_pattern(kv_slice body, Publication *out) noexcept nogil:
-    cdef Fields f = fields_of(body.p, body.n)
+    cdef Fields fields = fields_of(body.p, body.n)
     if out.excluded_n == PATTERNS_MAX:
         return CODE_TOO_MANY_OPS
     cdef KeyPattern *pattern = &out.excluded[out.excluded_n]
     pattern.parts_n = 0
-    while next_repeated(&f, FIELD_KEY_PATTERN_PARTS):
+    while next_repeated(&fields, FIELD_KEY_PATTERN_PARTS):
         if pattern.parts_n == PATTERN_PARTS_MAX:
             return CODE_TOO_MANY_OPS
-        pattern.parts[pattern.parts_n] = f.data
+        pattern.parts[pattern.parts_n] = fields.data
         pattern.parts_n += 1
     if pattern.parts_n != 0:       # without parts it matches no key
         out.excluded_n += 1
-    return decode_status(&f)
+    return decode_status(&fields)
 
 
 cdef int decode_publication(kv_slice body, Publication *out) noexcept nogil:
-    cdef Fields f = fields_of(body.p, body.n)
+    cdef Fields fields = fields_of(body.p, body.n)
     cdef PutReq put
     cdef Guard guard
     cdef int code = CODE_OK
     out.revision = out.excluded_n = 0
     out.message = kv_slice(NULL, 0)
     out.puts = out.deletes = out.guards = Items(body, 0)
-    if body.n > fields_max and count_fields(body, 0, False) > fields_max:
+    if body.n > fields_max and count_fields(body, 0, is_item=False) > fields_max:
         return CODE_TOO_MUCH_WORK
-    while code == CODE_OK and next_field(&f):
-        if delimited_number(&f) == FIELD_PUTS:
+    while code == CODE_OK and next_field(&fields):
+        if delimited_number(&fields) == FIELD_PUTS:
             out.puts.count += 1
-            code = decode_put(f.data.p, f.data.n, &put)
-        elif delimited_number(&f) == FIELD_DELETES:
+            code = decode_put(fields.data.p, fields.data.n, &put)
+        elif delimited_number(&fields) == FIELD_DELETES:
             out.deletes.count += 1
-        elif delimited_number(&f) == FIELD_GUARDS:
+        elif delimited_number(&fields) == FIELD_GUARDS:
             out.guards.count += 1
-            code = decode_guard(f.data, &guard)
-        elif delimited_number(&f) == FIELD_EXCLUDED:
-            code = add_pattern(f.data, out)
-        elif delimited_number(&f) == FIELD_MESSAGE:
-            out.message = f.data
-            code = check_message(f.data)
+            code = decode_guard(fields.data, &guard)
+        elif delimited_number(&fields) == FIELD_EXCLUDED:
+            code = add_pattern(fields.data, out)
+        elif delimited_number(&fields) == FIELD_MESSAGE:
+            out.message = fields.data
+            code = check_message(fields.data)
         else:
-            read_int(&f, FIELD_REVISION, &out.revision)
-    return code or decode_status(&f)
+            read_int(&fields, FIELD_REVISION, &out.revision)
+    return code or decode_status(&fields)
 
 
 cdef bint next_item(Items *items, uint32_t field, kv_slice *item) noexcept nogil:
-    cdef Fields f = fields_of(items.rest.p, items.rest.n)
-    if items.count == 0 or not next_repeated(&f, field):
+    cdef Fields fields = fields_of(items.rest.p, items.rest.n)
+    if items.count == 0 or not next_repeated(&fields, field):
         return False
-    items[0] = Items(kv_slice(f.r.p, f.r.end - f.r.p), items.count - 1)
-    item[0] = f.data
+    items[0] = Items(kv_slice(fields.reader.p, fields.reader.end - fields.reader.p),
+                     items.count - 1)
+    item[0] = fields.data
     return True
 
 

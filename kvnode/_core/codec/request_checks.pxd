@@ -16,12 +16,12 @@ ctypedef struct Shape:
     size_t serializable       # Ranges inside transactions that allow stale data
     size_t linearizable       # all other Ranges there, and nested transactions
 
-cdef int check_put(const PutReq *r) noexcept nogil
-cdef int check_range(const RangeReq *r) noexcept nogil
-cdef int check_delete_range(const DeleteReq *r) noexcept nogil
+cdef int check_put(const PutReq *request) noexcept nogil
+cdef int check_range(const RangeReq *request) noexcept nogil
+cdef int check_delete_range(const DeleteReq *request) noexcept nogil
 # max_ops is --max-txn-ops. The duplicate-key check allocates from the arena.
-cdef int check_txn(const TxnReq *r, int64_t max_ops, kv_arena *arena) noexcept nogil
-cdef int check_publication(const Publication *p, kv_arena *arena) noexcept nogil
+cdef int check_txn(const TxnReq *request, int64_t max_ops, kv_arena *arena) noexcept nogil
+cdef int check_publication(const Publication *publication, kv_arena *arena) noexcept nogil
 # Decodes and checks a body of any KIND_* that goes into the log or is a Range.
 # The items of PUT_BATCH and TXN_BATCH only have to decode, because the applier refuses them one by
 # one. But a transaction above max_txn_ops refuses its whole batch. Each one resets the arena.

@@ -32,28 +32,28 @@ cdef size_t steps_max = VALIDATION_STEPS_MAX
 cdef size_t writeless_max = WRITELESS_BYTES_MAX
 
 
-cdef int check_put(const PutReq *r) noexcept nogil:
-    if r.key.n == 0:
+cdef int check_put(const PutReq *request) noexcept nogil:
+    if request.key.n == 0:
         return CODE_EMPTY_KEY
-    if r.ignore_value and r.value.n != 0:
+    if request.ignore_value and request.value.n != 0:
         return CODE_VALUE_PROVIDED
-    if r.ignore_lease and r.lease != 0:
+    if request.ignore_lease and request.lease != 0:
         return CODE_LEASE_PROVIDED
     return CODE_OK
 
 
-cdef int check_range(const RangeReq *r) noexcept nogil:
-    if r.key.n == 0:
+cdef int check_range(const RangeReq *request) noexcept nogil:
+    if request.key.n == 0:
         return CODE_EMPTY_KEY
-    if r.sort_order < SORT_NONE or r.sort_order > SORT_DESCEND:
+    if request.sort_order < SORT_NONE or request.sort_order > SORT_DESCEND:
         return CODE_INVALID_SORT
-    if r.sort_target < SORT_BY_KEY or r.sort_target > SORT_BY_VALUE:
+    if request.sort_target < SORT_BY_KEY or request.sort_target > SORT_BY_VALUE:
         return CODE_INVALID_SORT
     return CODE_OK
 
 
-cdef int check_delete_range(const DeleteReq *r) noexcept nogil:
-    return CODE_OK if r.key.n else CODE_EMPTY_KEY
+cdef int check_delete_range(const DeleteReq *request) noexcept nogil:
+    return CODE_OK if request.key.n else CODE_EMPTY_KEY
 
 
 cdef inline int check_op(const Op *op, int64_t max_ops) noexcept nogil:
@@ -70,17 +70,18 @@ cdef inline int check_op(const Op *op, int64_t max_ops) noexcept nogil:
     return CODE_KEY_NOT_FOUND
 
 
-cdef int check_level(const TxnReq *r, int64_t max_ops) noexcept nogil:
+cdef int check_level(const TxnReq *request, int64_t max_ops) noexcept nogil:
     """As in etcd, a level counts as its longest list, and nested levels get the rest of max_ops."""
-    cdef int64_t ops_left = max_ops - <int64_t>max(r.compare_n, r.success_n, r.failure_n)
+    cdef int64_t ops_left = max_ops - <int64_t>max(request.compare_n, request.success_n,
+                                                   request.failure_n)
     cdef int code = CODE_TOO_MANY_OPS if ops_left < 0 else CODE_OK
     cdef size_t i
-    for i in range(r.compare_n):
-        code = code or (CODE_OK if r.compare[i].key.n else CODE_EMPTY_KEY)
-    for i in range(r.success_n):
-        code = code or check_op(r.success + i, ops_left)
-    for i in range(r.failure_n):
-        code = code or check_op(r.failure + i, ops_left)
+    for i in range(request.compare_n):
+        code = code or (CODE_OK if request.compare[i].key.n else CODE_EMPTY_KEY)
+    for i in range(request.success_n):
+        code = code or check_op(request.success + i, ops_left)
+    for i in range(request.failure_n):
+        code = code or check_op(request.failure + i, ops_left)
     return code
 
 
@@ -96,16 +97,16 @@ cdef size_t branch_steps(const Op *ops, size_t n, size_t depth) noexcept nogil:
     return steps
 
 
-cdef size_t txn_steps(const TxnReq *r, size_t depth) noexcept nogil:
-    return (1 + r.compare_n + branch_steps(r.success, r.success_n, depth)
-            + branch_steps(r.failure, r.failure_n, depth))
+cdef size_t txn_steps(const TxnReq *request, size_t depth) noexcept nogil:
+    return (1 + request.compare_n + branch_steps(request.success, request.success_n, depth)
+            + branch_steps(request.failure, request.failure_n, depth))
 
 
-cdef int check_txn(const TxnReq *r, int64_t max_ops, kv_arena *arena) noexcept nogil:
-    return (check_level(r, max_ops)
-            or (CODE_TOO_MUCH_WORK if txn_steps(r, 1) > steps_max else CODE_OK)
-            or check_intervals(r.success, r.success_n, arena)
-            or check_intervals(r.failure, r.failure_n, arena))
+cdef int check_txn(const TxnReq *request, int64_t max_ops, kv_arena *arena) noexcept nogil:
+    return (check_level(request, max_ops)
+            or (CODE_TOO_MUCH_WORK if txn_steps(request, 1) > steps_max else CODE_OK)
+            or check_intervals(request.success, request.success_n, arena)
+            or check_intervals(request.failure, request.failure_n, arena))
 
 
 cdef void add_ops(Shape *shape, const Op *ops, size_t n) noexcept nogil:
@@ -128,27 +129,27 @@ cdef void add_ops(Shape *shape, const Op *ops, size_t n) noexcept nogil:
             add_txn(shape, ops[i].body.txn_req)
 
 
-cdef void add_txn(Shape *shape, const TxnReq *r) noexcept nogil:
+cdef void add_txn(Shape *shape, const TxnReq *request) noexcept nogil:
     cdef size_t i
-    for i in range(r.compare_n):
-        if r.compare[i].range_end.n != 0:
+    for i in range(request.compare_n):
+        if request.compare[i].range_end.n != 0:
             shape.scans += 1
-    add_ops(shape, r.success, r.success_n)
-    add_ops(shape, r.failure, r.failure_n)
+    add_ops(shape, request.success, request.success_n)
+    add_ops(shape, request.failure, request.failure_n)
 
 
 cdef int check_txn_batch(const uint8_t *p, size_t n, int64_t max_ops, size_t max_bytes,
                          kv_arena *arena, Shape *shape) noexcept nogil:
     """Checks the limits that are flags. The applier cannot, because flags differ by member."""
-    cdef Fields f = fields_of(p, n)
+    cdef Fields fields = fields_of(p, n)
     cdef TxnReq txn
     cdef int code, limit_code = CODE_OK
     cdef size_t steps = 0
-    while next_repeated(&f, FIELD_TXN_BATCH_TXNS):
-        if f.data.n > max_bytes:
+    while next_repeated(&fields, FIELD_TXN_BATCH_TXNS):
+        if fields.data.n > max_bytes:
             return CODE_REQUEST_TOO_LARGE
         kv_arena_reset(arena)
-        code = decode_txn(f.data.p, f.data.n, &txn, arena)
+        code = decode_txn(fields.data.p, fields.data.n, &txn, arena)
         if code != CODE_OK:
             return code
         if check_level(&txn, max_ops) == CODE_TOO_MANY_OPS:
@@ -159,18 +160,19 @@ cdef int check_txn_batch(const uint8_t *p, size_t n, int64_t max_ops, size_t max
             return CODE_TOO_MUCH_WORK
     if shape.writes == 0 and n > writeless_max:
         return CODE_TOO_MUCH_WORK
-    return decode_status(&f) or limit_code
+    return decode_status(&fields) or limit_code
 
 
 cdef int check_put_batch(const uint8_t *p, size_t n) noexcept nogil:
-    cdef Fields f = fields_of(p, n)
+    cdef Fields fields = fields_of(p, n)
     cdef PutReq put
     cdef int code = CODE_OK
     cdef size_t steps = 0
-    while code == CODE_OK and next_repeated(&f, FIELD_PUT_BATCH_PUTS):
+    while code == CODE_OK and next_repeated(&fields, FIELD_PUT_BATCH_PUTS):
         steps += 1
-        code = CODE_TOO_MUCH_WORK if steps > steps_max else decode_put(f.data.p, f.data.n, &put)
-    return code or decode_status(&f)
+        code = (CODE_TOO_MUCH_WORK if steps > steps_max
+                else decode_put(fields.data.p, fields.data.n, &put))
+    return code or decode_status(&fields)
 
 
 cdef int check_guards(Items guards) noexcept nogil:
@@ -192,35 +194,35 @@ cdef int check_guards(Items guards) noexcept nogil:
     return CODE_OK
 
 
-cdef int check_publication(const Publication *p, kv_arena *arena) noexcept nogil:
-    cdef Items puts = p.puts, deletes = p.deletes
+cdef int check_publication(const Publication *publication, kv_arena *arena) noexcept nogil:
+    cdef Items puts = publication.puts, deletes = publication.deletes
     cdef PutReq put
     cdef kv_slice key
     cdef int code = CODE_OK
     if puts.count + deletes.count > changes_max:
         return CODE_TOO_MANY_OPS
-    if p.guards.count > steps_max:
+    if publication.guards.count > steps_max:
         return CODE_TOO_MUCH_WORK
-    if p.revision < 0 or (p.revision == 0 and p.guards.count):
+    if publication.revision < 0 or (publication.revision == 0 and publication.guards.count):
         return CODE_MALFORMED
     cdef KeySet keys = new_keyset(arena, puts.count + deletes.count)
     while code == CODE_OK and next_put(&puts, &put):
         code = check_put(&put) or keyset_add(&keys, put.key)
     while code == CODE_OK and next_delete(&deletes, &key):
         code = keyset_add(&keys, key) if key.n else CODE_EMPTY_KEY
-    return code or check_guards(p.guards)
+    return code or check_guards(publication.guards)
 
 
 cdef int inspect_publication(kv_slice body, size_t max_put_bytes, kv_arena *arena,
                              Shape *shape) noexcept nogil:
-    cdef Publication p
+    cdef Publication publication
     cdef PutReq put
-    cdef int code = decode_publication(body, &p) or check_publication(&p, arena)
-    shape.writes += p.puts.count + p.deletes.count
-    shape.scans += p.guards.count
+    cdef int code = decode_publication(body, &publication) or check_publication(&publication, arena)
+    shape.writes += publication.puts.count + publication.deletes.count
+    shape.scans += publication.guards.count
     if code == CODE_OK and shape.writes == 0 and body.n > writeless_max:
         return CODE_TOO_MUCH_WORK
-    while code == CODE_OK and next_put(&p.puts, &put):
+    while code == CODE_OK and next_put(&publication.puts, &put):
         if put.key.n + put.value.n > max_put_bytes:
             return CODE_REQUEST_TOO_LARGE
     return code

@@ -90,8 +90,8 @@ cdef class Shape:
         cdef void *setter = PyType_GetSlot(Py_TYPE(descriptor), Py_tp_descr_set)
         assert setter != NULL and descriptor.__objclass__       # it is one of the `__slots__`
         self.fields[self.count] = Field(
-            number << 3 | (WIRE_VARINT if kind <= BOOL or kind == CHOICE else WIRE_DELIMITED), kind, many, optional,
-            <PyObject *> descriptor, <descrsetfunc> setter)
+            number << 3 | (WIRE_VARINT if kind <= BOOL or kind == CHOICE else WIRE_DELIMITED), kind,
+            many, optional, <PyObject *> descriptor, <descrsetfunc> setter)
         self.descriptors.append(descriptor)
         self.details.append(detail)
         self.has_list |= many
@@ -105,7 +105,7 @@ cdef class Shape:
 
     cdef object read(self, kv_slice s, int depth, dict stamps):
         """`stamps` are those in the enclosing list so far, by revision. None: there is no list."""
-        cdef Fields f = fields_of(s.p, s.n)
+        cdef Fields fields = fields_of(s.p, s.n)
         cdef PyObject *seen[FIELDS_MAX]         # the values so far, which `result` owns
         cdef int i, at = 0
         if depth > DEPTH_MAX:
@@ -115,16 +115,16 @@ cdef class Shape:
         result = PyType_GenericAlloc(<PyTypeObject *> self.cls, 0)
         for i in range(self.count):
             seen[i] = NULL
-        while next_field(&f):
+        while next_field(&fields):
             # Fields usually arrive in order, so the search starts at the previous match.
             for _ in range(self.count):
-                if self.fields[at].tag == f.tag:
+                if self.fields[at].tag == fields.tag:
                     break
                 at = at + 1 if at + 1 < self.count else 0
             else:
                 continue
-            value = (self.content(at, f.data, depth, stamps) if f.tag & 7
-                     else self.number(at, f.value))
+            value = (self.content(at, fields.data, depth, stamps) if fields.tag & 7
+                     else self.number(at, fields.value))
             if self.fields[at].many:
                 if seen[at] != NULL:
                     (<list> seen[at]).append(value)
@@ -132,7 +132,7 @@ cdef class Shape:
                 value = [value]
             self.fields[at].set(self.fields[at].descriptor, result, value)
             seen[at] = <PyObject *> value
-        if f.r.bad:
+        if fields.reader.bad:
             raise DecodeError(f"not a {self.cls.__name__}")
         for i in range(self.count):
             if seen[i] == NULL:
@@ -161,10 +161,10 @@ cdef class Shape:
         if kind == MESSAGE:
             return (<Shape> self.details[at]).read(s, depth + 1, stamps)
         shapes = <tuple> self.details[at]
-        cdef Fields f = fields_of(s.p, s.n)
-        if not next_field(&f) or not 1 <= delimited_number(&f) <= <uint32_t> len(shapes):
+        cdef Fields fields = fields_of(s.p, s.n)
+        if not next_field(&fields) or not 1 <= delimited_number(&fields) <= <uint32_t> len(shapes):
             raise DecodeError(f"{self.descriptors[at].__name__}: unknown content")
-        return (<Shape> shapes[delimited_number(&f) - 1]).read(f.data, depth + 1, None)
+        return (<Shape> shapes[delimited_number(&fields) - 1]).read(fields.data, depth + 1, None)
 
     cdef object zero(self, int at, int depth):
         cdef Field *field = &self.fields[at]

@@ -30,6 +30,6 @@ cdef int check_message(kv_slice message) noexcept nogil
 cdef kv_slice stamp_of_kv(kv_slice kv) noexcept nogil
 # Also refuses a stamp that no node could have written.
 cdef int decode_stamp(kv_slice body, StampMessage *out) noexcept nogil
-cdef void put_stamp(kv_buf *b, const StampMessage *s) noexcept nogil
+cdef void put_stamp(kv_buf *buf, const StampMessage *stamp) noexcept nogil
 # Appends the field KeyValue.stamp, unless the stamp is unknown.
-cdef void put_stamp_field(kv_buf *b, const StampMessage *s) noexcept nogil
+cdef void put_stamp_field(kv_buf *buf, const StampMessage *stamp) noexcept nogil

@@ -75,37 +75,37 @@ cdef int check_message(kv_slice message) noexcept nogil:
 
 
 cdef kv_slice stamp_of_kv(kv_slice kv) noexcept nogil:
-    cdef Fields f = fields_of(kv.p, kv.n)
+    cdef Fields fields = fields_of(kv.p, kv.n)
     cdef kv_slice stamp = kv_slice(NULL, 0)
-    while next_field(&f):
-        read_bytes(&f, FIELD_STAMP, &stamp)
+    while next_field(&fields):
+        read_bytes(&fields, FIELD_STAMP, &stamp)
     return stamp
 
 
 cdef int decode_stamp(kv_slice body, StampMessage *out) noexcept nogil:
-    cdef Fields f = fields_of(body.p, body.n)
+    cdef Fields fields = fields_of(body.p, body.n)
     memset(out, 0, sizeof(StampMessage))
-    while next_field(&f):
-        read_int(&f, 1, &out.time_ms)
-        read_bytes(&f, 2, &out.author)
-        read_enum(&f, 3, &out.kind)
-        read_bytes(&f, 4, &out.message)
+    while next_field(&fields):
+        read_int(&fields, 1, &out.time_ms)
+        read_bytes(&fields, 2, &out.author)
+        read_enum(&fields, 3, &out.kind)
+        read_bytes(&fields, 4, &out.message)
     if out.time_ms < 0 or not is_author(out.kind, out.author):
         return CODE_MALFORMED
-    return decode_status(&f) or check_message(out.message)
+    return decode_status(&fields) or check_message(out.message)
 
 
-cdef void put_stamp(kv_buf *b, const StampMessage *s) noexcept nogil:
-    put_int_field(b, TAG_STAMP_TIME_MS, s.time_ms)
-    put_bytes_field(b, TAG_STAMP_AUTHOR, s.author)
-    put_int_field(b, TAG_STAMP_KIND, s.kind)
-    put_bytes_field(b, TAG_STAMP_MESSAGE, s.message)
+cdef void put_stamp(kv_buf *buf, const StampMessage *stamp) noexcept nogil:
+    put_int_field(buf, TAG_STAMP_TIME_MS, stamp.time_ms)
+    put_bytes_field(buf, TAG_STAMP_AUTHOR, stamp.author)
+    put_int_field(buf, TAG_STAMP_KIND, stamp.kind)
+    put_bytes_field(buf, TAG_STAMP_MESSAGE, stamp.message)
 
 
-cdef void put_stamp_field(kv_buf *b, const StampMessage *s) noexcept nogil:
-    cdef size_t n = (int_field_size(s.time_ms) + bytes_field_size(s.author.n)
-                     + int_field_size(s.kind) + bytes_field_size(s.message.n))
+cdef void put_stamp_field(kv_buf *buf, const StampMessage *stamp) noexcept nogil:
+    cdef size_t n = (int_field_size(stamp.time_ms) + bytes_field_size(stamp.author.n)
+                     + int_field_size(stamp.kind) + bytes_field_size(stamp.message.n))
     if n:
-        kv_put_varint(b, FIELD_STAMP << 3 | WIRE_DELIMITED)
-        kv_put_varint(b, n)
-        put_stamp(b, s)
+        kv_put_varint(buf, FIELD_STAMP << 3 | WIRE_DELIMITED)
+        kv_put_varint(buf, n)
+        put_stamp(buf, stamp)

@@ -17,7 +17,7 @@ cdef struct KeySet:
     kv_arena *arena
 
 cdef KeySet new_keyset(kv_arena *arena, size_t expected) noexcept nogil
-cdef int keyset_add(KeySet *s, kv_slice key) noexcept nogil
+cdef int keyset_add(KeySet *keys, kv_slice key) noexcept nogil
 
 # Checks one branch of a transaction.
 cdef int check_intervals(const Op *ops, size_t n, kv_arena *arena) noexcept nogil

@@ -65,46 +65,47 @@ cdef KeySet new_keyset(kv_arena *arena, size_t expected) noexcept nogil:
     return KeySet(keys=NULL, count=0, table=NULL, slots=slots, arena=arena)
 
 
-cdef bint keyset_grow(KeySet *s) noexcept nogil:
+cdef bint keyset_grow(KeySet *keys) noexcept nogil:
     """Allocates the first table, or doubles a full one. Returns False if out of memory."""
-    cdef KeySet grown = new_keyset(s.arena, s.slots if s.count else s.slots // 2)
+    cdef KeySet grown = new_keyset(keys.arena, keys.slots if keys.count else keys.slots // 2)
     cdef size_t i
-    grown.table = <uint64_t *>kv_arena_alloc(s.arena, grown.slots * sizeof(uint64_t))
-    grown.keys = <kv_slice *>kv_arena_alloc(s.arena, grown.slots // 2 * sizeof(kv_slice))
+    grown.table = <uint64_t *>kv_arena_alloc(keys.arena, grown.slots * sizeof(uint64_t))
+    grown.keys = <kv_slice *>kv_arena_alloc(keys.arena, grown.slots // 2 * sizeof(kv_slice))
     if grown.table == NULL or grown.keys == NULL:
         return False
     memset(grown.table, 0, grown.slots * sizeof(uint64_t))
-    for i in range(s.count):
-        keyset_add(&grown, s.keys[i])
-    s[0] = grown
+    for i in range(keys.count):
+        keyset_add(&grown, keys.keys[i])
+    keys[0] = grown
     return True
 
 
-cdef inline uint64_t *keyset_slot(const KeySet *s, kv_slice key, uint64_t h) noexcept nogil:
+cdef inline uint64_t *keyset_slot(const KeySet *keys, kv_slice key, uint64_t h) noexcept nogil:
     """Returns the key's slot, or the empty slot where it belongs."""
-    cdef size_t i = h & (s.slots - 1)
-    while s.table[i]:
-        if s.table[i] >> 32 == h >> 32 and kv_slice_cmp(s.keys[<uint32_t>s.table[i] - 1], key) == 0:
+    cdef size_t i = h & (keys.slots - 1)
+    while keys.table[i]:
+        if (keys.table[i] >> 32 == h >> 32
+                and kv_slice_cmp(keys.keys[<uint32_t>keys.table[i] - 1], key) == 0):
             break
-        i = (i + 1) & (s.slots - 1)
-    return s.table + i
+        i = (i + 1) & (keys.slots - 1)
+    return keys.table + i
 
 
-cdef int keyset_add(KeySet *s, kv_slice key) noexcept nogil:
-    if (s.table == NULL or 2 * s.count == s.slots) and not keyset_grow(s):
+cdef int keyset_add(KeySet *keys, kv_slice key) noexcept nogil:
+    if (keys.table == NULL or 2 * keys.count == keys.slots) and not keyset_grow(keys):
         return CODE_UNAVAILABLE
     cdef uint64_t h = kv_key_hash(key.p, key.n, hash_seed)
-    cdef uint64_t *slot = keyset_slot(s, key, h)
+    cdef uint64_t *slot = keyset_slot(keys, key, h)
     if slot[0]:
         return CODE_DUPLICATE_KEY
-    s.keys[s.count] = key
-    s.count += 1
-    slot[0] = (h >> 32) << 32 | <uint32_t>s.count
+    keys.keys[keys.count] = key
+    keys.count += 1
+    slot[0] = (h >> 32) << 32 | <uint32_t>keys.count
     return CODE_OK
 
 
-cdef bint keyset_has(const KeySet *s, kv_slice key) noexcept nogil:
-    return s.count != 0 and keyset_slot(s, key, kv_key_hash(key.p, key.n, hash_seed))[0] != 0
+cdef bint keyset_has(const KeySet *keys, kv_slice key) noexcept nogil:
+    return keys.count != 0 and keyset_slot(keys, key, kv_key_hash(key.p, key.n, hash_seed))[0] != 0
 
 
 # --- the keys that a branch writes --------------------------------------------------------------
@@ -124,12 +125,12 @@ cdef struct Writes:
     uint64_t range_count
 
 
-cdef inline void span_update(Span *x) noexcept nogil:
+cdef inline void span_update(Span *span) noexcept nogil:
     cdef Span *child
-    x.max_end = x.end
-    for child in x.child:
-        if child != NULL and kv_slice_cmp(child.max_end, x.max_end) > 0:
-            x.max_end = child.max_end
+    span.max_end = span.end
+    for child in span.child:
+        if child != NULL and kv_slice_cmp(child.max_end, span.max_end) > 0:
+            span.max_end = child.max_end
 
 
 cdef Span *span_insert(Span *root, Span *span) noexcept nogil:
@@ -148,90 +149,90 @@ cdef Span *span_insert(Span *root, Span *span) noexcept nogil:
     return root
 
 
-cdef void add_delete(Writes *w, kv_slice key, kv_slice end) noexcept nogil:
+cdef void add_delete(Writes *writes, kv_slice key, kv_slice end) noexcept nogil:
     if end.n == 0:
-        keyset_add(&w.deletes, key)
+        keyset_add(&writes.deletes, key)
     if kv_slice_cmp(key, end) >= 0:
         return                # a single key, or an empty range
-    cdef Span *span = <Span *>kv_arena_alloc(w.deletes.arena, sizeof(Span))
+    cdef Span *span = <Span *>kv_arena_alloc(writes.deletes.arena, sizeof(Span))
     if span != NULL:
-        w.range_count += 1
+        writes.range_count += 1
         span.begin = key
         span.end = span.max_end = end
         span.child[0] = span.child[1] = NULL
-        span.priority = kv_mix(w.range_count ^ priority_mix, hash_seed)
-        w.ranges = span_insert(w.ranges, span)
+        span.priority = kv_mix(writes.range_count ^ priority_mix, hash_seed)
+        writes.ranges = span_insert(writes.ranges, span)
 
 
-cdef void copy_ranges(Writes *w, const Span *x) noexcept nogil:
-    if x != NULL:
-        copy_ranges(w, x.child[0])
-        add_delete(w, x.begin, x.end)
-        copy_ranges(w, x.child[1])
+cdef void copy_ranges(Writes *writes, const Span *span) noexcept nogil:
+    if span != NULL:
+        copy_ranges(writes, span.child[0])
+        add_delete(writes, span.begin, span.end)
+        copy_ranges(writes, span.child[1])
 
 
-cdef void copy_deletes(Writes *w, const Writes *source) noexcept nogil:
+cdef void copy_deletes(Writes *writes, const Writes *source) noexcept nogil:
     cdef size_t i
     for i in range(source.deletes.count):
-        keyset_add(&w.deletes, source.deletes.keys[i])
-    copy_ranges(w, source.ranges)
+        keyset_add(&writes.deletes, source.deletes.keys[i])
+    copy_ranges(writes, source.ranges)
 
 
-cdef bint is_deleted(const Writes *w, kv_slice key) noexcept nogil:
+cdef bint is_deleted(const Writes *writes, kv_slice key) noexcept nogil:
     """The ranges that start at or before `key` lie on or left of its search path. One of them
     contains the key if the largest of their ends is greater than it."""
-    cdef const Span *x = w.ranges
-    while x != NULL:
-        if kv_slice_cmp(x.begin, key) > 0:
-            x = x.child[0]
+    cdef const Span *span = writes.ranges
+    while span != NULL:
+        if kv_slice_cmp(span.begin, key) > 0:
+            span = span.child[0]
             continue
-        if kv_slice_cmp(x.end, key) > 0:
+        if kv_slice_cmp(span.end, key) > 0:
             return True
-        if x.child[0] != NULL and kv_slice_cmp(x.child[0].max_end, key) > 0:
+        if span.child[0] != NULL and kv_slice_cmp(span.child[0].max_end, key) > 0:
             return True
-        x = x.child[1]
-    return keyset_has(&w.deletes, key)
+        span = span.child[1]
+    return keyset_has(&writes.deletes, key)
 
 
 # --- the rule: each function returns False if it finds a conflict --------------------------------
 
-cdef bint add_put(Writes *w, kv_slice key) noexcept nogil:
-    return not is_deleted(w, key) and keyset_add(&w.puts, key) == CODE_OK
+cdef bint add_put(Writes *writes, kv_slice key) noexcept nogil:
+    return not is_deleted(writes, key) and keyset_add(&writes.puts, key) == CODE_OK
 
 
-cdef bint add_nested(Writes *w, const TxnReq *txn, kv_arena *arena) noexcept nogil:
+cdef bint add_nested(Writes *writes, const TxnReq *txn, kv_arena *arena) noexcept nogil:
     cdef Writes success, failure
     cdef kv_slice key
     if not (collect_writes(&success, txn.success, txn.success_n, arena)
             and collect_writes(&failure, txn.failure, txn.failure_n, arena)):
         return False
     for key in success.puts.keys[:success.puts.count]:
-        if not add_put(w, key):
+        if not add_put(writes, key):
             return False
     for key in failure.puts.keys[:failure.puts.count]:
         # Only one of the branches runs, so both may put the same key.
-        if not add_put(w, key) and not keyset_has(&success.puts, key):
+        if not add_put(writes, key) and not keyset_has(&success.puts, key):
             return False
-    copy_deletes(w, &success)
-    copy_deletes(w, &failure)
+    copy_deletes(writes, &success)
+    copy_deletes(writes, &failure)
     return True
 
 
-cdef bint collect_writes(Writes *w, const Op *ops, size_t n, kv_arena *arena) noexcept nogil:
+cdef bint collect_writes(Writes *writes, const Op *ops, size_t n, kv_arena *arena) noexcept nogil:
     cdef size_t i, put_count = 0
-    memset(w, 0, sizeof(Writes))
-    w.deletes = new_keyset(arena, 0)
+    memset(writes, 0, sizeof(Writes))
+    writes.deletes = new_keyset(arena, 0)
     for i in range(n):
         if ops[i].kind == OP_PUT:
             put_count += 1
         elif ops[i].kind == OP_DELETE_RANGE:
-            add_delete(w, ops[i].body.delete_req.key, ops[i].body.delete_req.range_end)
-    w.puts = new_keyset(arena, put_count)
+            add_delete(writes, ops[i].body.delete_req.key, ops[i].body.delete_req.range_end)
+    writes.puts = new_keyset(arena, put_count)
     for i in range(n):
-        if ops[i].kind == OP_TXN and not add_nested(w, ops[i].body.txn_req, arena):
+        if ops[i].kind == OP_TXN and not add_nested(writes, ops[i].body.txn_req, arena):
             return False
     for i in range(n):
-        if ops[i].kind == OP_PUT and not add_put(w, ops[i].body.put_req.key):
+        if ops[i].kind == OP_PUT and not add_put(writes, ops[i].body.put_req.key):
             return False
     return True
 

@@ -40,7 +40,8 @@ cdef struct WatchHead:
     kv_slice reason
     bint fragment
 
-cdef void put_watch_head(kv_buf *b, const RespHeader *h, const WatchHead *w) noexcept nogil
+cdef void put_watch_head(kv_buf *buf, const RespHeader *header,
+                         const WatchHead *head) noexcept nogil
 
 # Appends an event to a WatchResponse. prev.p is NULL if there is no previous value.
-cdef void put_watch_event(kv_buf *b, bint deleted, kv_slice kv, kv_slice prev) noexcept nogil
+cdef void put_watch_event(kv_buf *buf, bint deleted, kv_slice kv, kv_slice prev) noexcept nogil

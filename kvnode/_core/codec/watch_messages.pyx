@@ -41,37 +41,37 @@ cdef inline void add_filter(WatchReq *out, uint64_t number) noexcept nogil:
         out.filters |= FILTER_NODELETE
 
 
-cdef void read_create_field(Fields *f, WatchReq *out) noexcept nogil:
+cdef void read_create_field(Fields *fields, WatchReq *out) noexcept nogil:
     cdef kv_rd packed
-    read_bytes(f, 1, &out.key)
-    read_bytes(f, 2, &out.range_end)
-    read_int(f, 3, &out.start_revision)
-    read_bool(f, 4, &out.progress_notify)
-    read_bool(f, 6, &out.prev_kv)
-    read_int(f, 7, &out.watch_id)
-    read_bool(f, 8, &out.fragment)
-    read_bool(f, 1000, &out.stamps)
-    if f.tag == FIELD_WATCH_CREATE_FILTERS << 3:
-        add_filter(out, f.value)
-    elif delimited_number(f) == FIELD_WATCH_CREATE_FILTERS:
-        packed = kv_rd(f.data.p, f.data.p + f.data.n, 0)
+    read_bytes(fields, 1, &out.key)
+    read_bytes(fields, 2, &out.range_end)
+    read_int(fields, 3, &out.start_revision)
+    read_bool(fields, 4, &out.progress_notify)
+    read_bool(fields, 6, &out.prev_kv)
+    read_int(fields, 7, &out.watch_id)
+    read_bool(fields, 8, &out.fragment)
+    read_bool(fields, 1000, &out.stamps)
+    if fields.tag == FIELD_WATCH_CREATE_FILTERS << 3:
+        add_filter(out, fields.value)
+    elif delimited_number(fields) == FIELD_WATCH_CREATE_FILTERS:
+        packed = kv_rd(fields.data.p, fields.data.p + fields.data.n, 0)
         while packed.p < packed.end:
             add_filter(out, kv_get_varint(&packed))
-        f.r.bad |= packed.bad
+        fields.reader.bad |= packed.bad
 
 
 cdef int decode_watch(const uint8_t *p, size_t n, WatchReq *out) noexcept nogil:
-    cdef Fields member, f = fields_of(p, n)
+    cdef Fields member, fields = fields_of(p, n)
     cdef int kind
     memset(out, 0, sizeof(WatchReq))
-    while next_field(&f):
-        kind = delimited_number(&f)
+    while next_field(&fields):
+        kind = delimited_number(&fields)
         if not WATCH_CREATE <= kind <= WATCH_PROGRESS:
             continue
         if out.kind != kind:
             memset(out, 0, sizeof(WatchReq))
             out.kind = kind
-        member = fields_of(f.data.p, f.data.n)
+        member = fields_of(fields.data.p, fields.data.n)
         while next_field(&member):
             if kind == WATCH_CREATE:
                 read_create_field(&member, out)
@@ -79,29 +79,30 @@ cdef int decode_watch(const uint8_t *p, size_t n, WatchReq *out) noexcept nogil:
                 read_int(&member, 1, &out.watch_id)
         if decode_status(&member) != CODE_OK:
             return CODE_MALFORMED
-    return decode_status(&f)
+    return decode_status(&fields)
 
 
-cdef void put_watch_head(kv_buf *b, const RespHeader *h, const WatchHead *w) noexcept nogil:
-    put_header(b, h)
-    put_int_field(b, TAG_WATCH_RESPONSE_WATCH_ID, <uint64_t>w.watch_id)
-    put_int_field(b, TAG_WATCH_RESPONSE_CREATED, w.created != 0)
-    put_int_field(b, TAG_WATCH_RESPONSE_CANCELED, w.canceled != 0)
-    put_int_field(b, TAG_WATCH_RESPONSE_COMPACT_REVISION, <uint64_t>w.compact_revision)
-    if w.reason.p != NULL:
-        put_bytes_field(b, TAG_WATCH_RESPONSE_CANCEL_REASON, w.reason)
-    put_int_field(b, TAG_WATCH_RESPONSE_FRAGMENT, w.fragment != 0)
+cdef void put_watch_head(kv_buf *buf, const RespHeader *header,
+                         const WatchHead *head) noexcept nogil:
+    put_header(buf, header)
+    put_int_field(buf, TAG_WATCH_RESPONSE_WATCH_ID, <uint64_t>head.watch_id)
+    put_int_field(buf, TAG_WATCH_RESPONSE_CREATED, head.created != 0)
+    put_int_field(buf, TAG_WATCH_RESPONSE_CANCELED, head.canceled != 0)
+    put_int_field(buf, TAG_WATCH_RESPONSE_COMPACT_REVISION, <uint64_t>head.compact_revision)
+    if head.reason.p != NULL:
+        put_bytes_field(buf, TAG_WATCH_RESPONSE_CANCEL_REASON, head.reason)
+    put_int_field(buf, TAG_WATCH_RESPONSE_FRAGMENT, head.fragment != 0)
 
 
-cdef void put_watch_event(kv_buf *b, bint deleted, kv_slice kv, kv_slice prev) noexcept nogil:
+cdef void put_watch_event(kv_buf *buf, bint deleted, kv_slice kv, kv_slice prev) noexcept nogil:
     cdef size_t n = 1 + kv_varint_size(kv.n) + kv.n
     if deleted:
         n += 2
     if prev.p != NULL:
         n += 1 + kv_varint_size(prev.n) + prev.n
-    kv_put_u8(b, TAG_WATCH_RESPONSE_EVENTS)
-    kv_put_varint(b, n)
-    put_int_field(b, TAG_EVENT_TYPE, deleted != 0)
-    put_message_field(b, TAG_EVENT_KV, kv.p, kv.n)
+    kv_put_u8(buf, TAG_WATCH_RESPONSE_EVENTS)
+    kv_put_varint(buf, n)
+    put_int_field(buf, TAG_EVENT_TYPE, deleted != 0)
+    put_message_field(buf, TAG_EVENT_KV, kv.p, kv.n)
     if prev.p != NULL:
-        put_message_field(b, TAG_EVENT_PREV_KV, prev.p, prev.n)
+        put_message_field(buf, TAG_EVENT_PREV_KV, prev.p, prev.n)

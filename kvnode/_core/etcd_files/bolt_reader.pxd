@@ -31,8 +31,8 @@ cdef class Walk:
     cdef uint32_t flags        # of the current entry
 
     cdef int damaged(self) except -1 with gil
-    cdef int read_pages(self, kv_buf *b, uint64_t first, uint64_t count) except -1 nogil
+    cdef int read_pages(self, kv_buf *buf, uint64_t first, uint64_t count) except -1 nogil
     cdef int open_page(self, uint64_t number) except -1 nogil
-    cdef int enter(self, Step *s) except -1 nogil
+    cdef int enter(self, Step *step) except -1 nogil
     # Returns False at the end. The slices are valid until the next call.
     cdef bint next(self, kv_slice *key, kv_slice *value) except -1 nogil

@@ -31,16 +31,16 @@ from kvnode.base.errors import CorruptionError
 
 cdef tuple read_meta(int fd, path):
     """Returns (page size, pages, root page) from the newest valid meta page."""
-    cdef const BoltMeta *m
+    cdef const BoltMeta *meta
     valid = {}
     for page_bytes in (4096, 8192, 16384, 32768, 65536, 1024, 2048, 512):
         for at in (0, page_bytes):
             data = os.pread(fd, sizeof(BoltMeta), at + BOLT_HEAD_BYTES)
-            m = <const BoltMeta *><const uint8_t *>data
-            if (len(data) == sizeof(BoltMeta) and m.magic == BOLT_MAGIC
-                    and m.version == BOLT_VERSION and m.page_bytes == page_bytes
-                    and m.checksum == fnv1a(m, sizeof(BoltMeta) - 8)):
-                valid[m.transaction] = (page_bytes, m.pages, m.root)
+            meta = <const BoltMeta *><const uint8_t *>data
+            if (len(data) == sizeof(BoltMeta) and meta.magic == BOLT_MAGIC
+                    and meta.version == BOLT_VERSION and meta.page_bytes == page_bytes
+                    and meta.checksum == fnv1a(meta, sizeof(BoltMeta) - 8)):
+                valid[meta.transaction] = (page_bytes, meta.pages, meta.root)
         if valid:
             return valid[max(valid)]
     raise CorruptionError("this is not an etcd database", path)
@@ -98,17 +98,18 @@ cdef class Walk:
         raise CorruptionError("this page of the database is damaged", self.file.path,
                               self.page_number * self.file.page_bytes)
 
-    cdef int read_pages(self, kv_buf *b, uint64_t first, uint64_t count) except -1 nogil:
-        """Fills `b` until it holds `count` pages, starting at page `first`."""
+    cdef int read_pages(self, kv_buf *buf, uint64_t first, uint64_t count) except -1 nogil:
+        """Fills `buf` until it holds `count` pages, starting at page `first`."""
         cdef size_t size = count * self.file.page_bytes
         cdef ssize_t done
-        if not kv_buf_need(b, size - b.n):
+        if not kv_buf_need(buf, size - buf.n):
             with gil:
                 raise MemoryError
-        while b.n < size:
-            done = pread(self.file.fd, b.p + b.n, size - b.n, first * self.file.page_bytes + b.n)
+        while buf.n < size:
+            done = pread(self.file.fd, buf.p + buf.n, size - buf.n,
+                         first * self.file.page_bytes + buf.n)
             if done > 0:
-                b.n += done
+                buf.n += done
             elif done == 0 or errno != EINTR:
                 self.damaged()
 
@@ -118,22 +119,23 @@ cdef class Walk:
         self.page_number = number
         if self.depth + 1 == DEPTH_MAX or number < 2 or number >= pages:
             self.damaged()
-        cdef Step *s = &self.steps[self.depth + 1]
-        kv_buf_clear(&s.page)
-        self.read_pages(&s.page, number, 1)
-        cdef const PageHeader *page = <const PageHeader *>s.page.p
+        cdef Step *step = &self.steps[self.depth + 1]
+        kv_buf_clear(&step.page)
+        self.read_pages(&step.page, number, 1)
+        cdef const PageHeader *page = <const PageHeader *>step.page.p
         cdef uint64_t count = 1 + <uint64_t>page.overflow
         self.pages_read += count
         if page.number != number or count > pages - number or self.pages_read > pages:
             self.damaged()
-        self.read_pages(&s.page, number, count)
-        self.enter(s)
+        self.read_pages(&step.page, number, count)
+        self.enter(step)
 
-    cdef int enter(self, Step *s) except -1 nogil:
+    cdef int enter(self, Step *step) except -1 nogil:
         """Checks a whole page (invariant 1) and makes it the deepest step."""
-        cdef const PageHeader *page = <const PageHeader *>s.page.p
+        cdef const PageHeader *page = <const PageHeader *>step.page.p
         cdef uint64_t i, end
-        if s.page.n < BOLT_HEAD_BYTES or s.page.n < BOLT_HEAD_BYTES * (1 + <size_t>page.count):
+        if (step.page.n < BOLT_HEAD_BYTES
+                or step.page.n < BOLT_HEAD_BYTES * (1 + <size_t>page.count)):
             self.damaged()
         if page.kind != BOLT_LEAF and (page.kind != BOLT_BRANCH or page.count == 0):
             self.damaged()
@@ -144,9 +146,9 @@ cdef class Walk:
                 end = <uint64_t>leaf[i].offset + leaf[i].key_bytes + leaf[i].value_bytes
             else:
                 end = <uint64_t>branch[i].offset + branch[i].key_bytes
-            if BOLT_HEAD_BYTES * (1 + i) + end > s.page.n:
+            if BOLT_HEAD_BYTES * (1 + i) + end > step.page.n:
                 self.damaged()
-        s.at = 0
+        step.at = 0
         self.depth += 1
 
     cdef bint next(self, kv_slice *key, kv_slice *value) except -1 nogil:

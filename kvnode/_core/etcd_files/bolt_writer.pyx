@@ -75,10 +75,10 @@ cdef class BoltWriter:
         return chunk
 
 
-cdef uint8_t *new_page(BoltWriter w, PageHeader header) except NULL nogil:
+cdef uint8_t *new_page(BoltWriter writer, PageHeader header) except NULL nogil:
     """Appends a zeroed page with its overflow pages, and returns the end of its header."""
     cdef size_t size = (1 + <size_t>header.overflow) * PAGE_BYTES
-    cdef uint8_t *page = kv_buf_grow(&w.out, size)
+    cdef uint8_t *page = kv_buf_grow(&writer.out, size)
     if page == NULL:
         with gil:
             raise MemoryError
@@ -94,20 +94,20 @@ cdef inline void shift_offset(uint8_t *entry, int height, size_t n) noexcept nog
         (<LeafEntry *>entry).offset += n
 
 
-cdef int add_entry(BoltWriter w, int height, uint8_t *entry, kv_slice key,
+cdef int add_entry(BoltWriter writer, int height, uint8_t *entry, kv_slice key,
                    kv_slice value) except -1 nogil:
     """Adds an entry to a level, after closing the level's page if it is full."""
     if height == LEVELS_MAX:
         with gil:
             raise MemoryError
-    cdef Level *level = &w.levels[height]
+    cdef Level *level = &writer.levels[height]
     cdef size_t used = BOLT_HEAD_BYTES * (2 + <size_t>level.count) + level.bytes
-    w.top = max(w.top, height)
+    writer.top = max(writer.top, height)
     if level.count >= 2 and used + key.n + value.n > PAGE_BYTES:
-        close_page(w, height, is_root=False)
+        close_page(writer, height, is_root=False)
     if level.count == 0:
         level.first_key = key.n
-    if not w.counting:
+    if not writer.counting:
         shift_offset(entry, height, level.bytes)
         append_bytes(&level.heads, entry, BOLT_HEAD_BYTES)
         append_bytes(&level.data, key.p, key.n)
@@ -116,46 +116,46 @@ cdef int add_entry(BoltWriter w, int height, uint8_t *entry, kv_slice key,
     level.bytes += key.n + value.n
 
 
-cdef uint64_t close_page(BoltWriter w, int height, bint is_root) except 0 nogil:
+cdef uint64_t close_page(BoltWriter writer, int height, bint is_root) except 0 nogil:
     """Writes a level's open page, links it from its parent, and returns its number."""
-    cdef Level *level = &w.levels[height]
+    cdef Level *level = &writer.levels[height]
     cdef size_t i, heads = BOLT_HEAD_BYTES * <size_t>level.count
     cdef uint32_t overflow = (BOLT_HEAD_BYTES + heads + level.bytes - 1) // PAGE_BYTES
-    cdef BranchEntry link = BranchEntry(0, level.first_key, w.next)
-    if not w.counting:
-        body = new_page(w, PageHeader(w.next, BOLT_BRANCH if height else BOLT_LEAF, level.count,
-                                      overflow))
+    cdef BranchEntry link = BranchEntry(0, level.first_key, writer.next)
+    if not writer.counting:
+        body = new_page(writer, PageHeader(writer.next, BOLT_BRANCH if height else BOLT_LEAF,
+                                           level.count, overflow))
         if level.count:
             memcpy(body, level.heads.p, heads)
             memcpy(body + heads, level.data.p, level.data.n)
         for i in range(level.count):
             shift_offset(body + i * BOLT_HEAD_BYTES, height, heads - i * BOLT_HEAD_BYTES)
-    w.next += 1 + overflow
+    writer.next += 1 + overflow
     if not is_root:
-        add_entry(w, height + 1, <uint8_t *>&link, kv_slice(level.data.p, level.first_key),
+        add_entry(writer, height + 1, <uint8_t *>&link, kv_slice(level.data.p, level.first_key),
                   kv_slice(NULL, 0))
     level.count = level.bytes = level.heads.n = level.data.n = 0
     return link.child
 
 
-cdef uint64_t end_tree(BoltWriter w) except 0:
+cdef uint64_t end_tree(BoltWriter writer) except 0:
     """Closes all open pages and returns the number of the root page."""
     cdef int height = 0
-    while height < w.top:              # closing a page may add a level
-        close_page(w, height, is_root=False)
+    while height < writer.top:              # closing a page may add a level
+        close_page(writer, height, is_root=False)
         height += 1
-    w.top = 0
-    return close_page(w, height, is_root=True)
+    writer.top = 0
+    return close_page(writer, height, is_root=True)
 
 
 def build(dict buckets not None):
     """Returns a whole file for {name: sorted [(key, value)]}. For tests."""
-    cdef BoltWriter w = None
+    cdef BoltWriter writer = None
     for _ in range(2):
-        w = BoltWriter(plan=w)
+        writer = BoltWriter(plan=writer)
         for name, entries in sorted(buckets.items()):
             for key, value in entries:
-                w.add(slice_of(key), slice_of(value))
-            w.end_bucket(name)
-        w.finish()
-    return w.take()
+                writer.add(slice_of(key), slice_of(value))
+            writer.end_bucket(name)
+        writer.finish()
+    return writer.take()

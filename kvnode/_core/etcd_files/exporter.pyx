@@ -162,16 +162,16 @@ cdef class Exporter:
     cdef bint advance(self, int tree, kv_slice *key, kv_slice *value) except -1 nogil:
         """Moves to the tree's next entry. Returns False at the end."""
         cdef kv_slice no_key = kv_slice(NULL, 0)
-        cdef int st
+        cdef int status
         if self.cursor == NULL:
             if self.txn.ops.cursor_open(self.txn.txn, tree, &self.cursor) != ST_OK:
                 self.fail(REC_FAILED)
-            st = self.txn.ops.cursor_seek(self.cursor, no_key, no_key, key, value)
+            status = self.txn.ops.cursor_seek(self.cursor, no_key, no_key, key, value)
         else:
-            st = self.txn.ops.cursor_next(self.cursor, key, value)
-        if st != ST_OK and st != ST_NOTFOUND:
+            status = self.txn.ops.cursor_next(self.cursor, key, value)
+        if status != ST_OK and status != ST_NOTFOUND:
             self.fail(REC_FAILED)
-        return st == ST_OK
+        return status == ST_OK
 
     cdef int add_record(self, kv_slice key, kv_slice value) except -1 nogil:
         cdef uint8_t name[REVISION_BYTES + 1]

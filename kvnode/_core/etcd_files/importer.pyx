@@ -207,7 +207,7 @@ cdef class Importer:
 
     cdef Store store
     cdef HistoryFilter history
-    cdef Writer w
+    cdef Writer writer
     cdef KeyTable keys         # index entries that are not in the store yet
     cdef bint flushed          # an earlier KeyTable has been written to the store
     cdef Walk walk
@@ -222,11 +222,11 @@ cdef class Importer:
         self.history = history
         self.store = store
         self.release = release
-        writer_init(&self.w, &store.ops)
+        writer_init(&self.writer, &store.ops)
         self.keys = KeyTable()
 
     def __dealloc__(self):
-        writer_free(&self.w)
+        writer_free(&self.writer)
 
     def run(self, BoltReader file not None, uint64_t upto, changes=()):
         """Imports the file, and then the `changes`. Returns (the newest revision, the state hash).
@@ -244,24 +244,24 @@ cdef class Importer:
         with self.begin() as txn:
             if not self.add_missing_leases():
                 raise DiskError("cannot store the leases")
-            self.check(eras_store(&self.w.eras, self.w.ops, self.w.txn))
+            self.check(eras_store(&self.writer.eras, self.writer.ops, self.writer.txn))
             with nogil:
-                counter_build(&self.w.counter, self.w.txn, min(self.revision, self.upto))
+                counter_build(&self.writer.counter, self.writer.txn, min(self.revision, self.upto))
             txn.commit()
         self.add_bucket(file.walk(b"kvnode"), Importer.add_session)
-        return self.revision, self.w.hash
+        return self.revision, self.writer.hash
 
     def pass_time(self, WriteTxn txn not None, uint64_t revision, int64_t raised):
         """Gives the time of `revision`, the last one imported, to the one that it is raised to."""
         if revision != self.stamped:        # it has no record, so its time is unknown
-            eras_add(&self.w.eras, revision, 0, 0)
+            eras_add(&self.writer.eras, revision, 0, 0)
         elif raised != <int64_t>revision:
-            eras_add(&self.w.eras, raised, 0, raised)
-        self.check(eras_store(&self.w.eras, self.w.ops, txn.txn))
+            eras_add(&self.writer.eras, raised, 0, raised)
+        self.check(eras_store(&self.writer.eras, self.writer.ops, txn.txn))
 
     cdef WriteTxn begin(self):
         cdef WriteTxn txn = WriteTxn(self.store)
-        self.w.txn = txn.txn
+        self.writer.txn = txn.txn
         return txn
 
     cdef int check(self, int rc) except -1 nogil:
@@ -309,7 +309,8 @@ cdef class Importer:
         for first in range(0, count, WRITE_ROWS):
             with self.begin() as txn:
                 for row in self.keys.slots[first:min(first + WRITE_ROWS, count)]:
-                    self.check(index_write(self.w.ops, self.w.txn, key_of(row), &row.meta))
+                    self.check(
+                        index_write(self.writer.ops, self.writer.txn, key_of(row), &row.meta))
                 txn.commit()
         self.keys = KeyTable()
         self.flushed = True
@@ -326,18 +327,18 @@ cdef class Importer:
                 return REC_NOMEM
             old[0] = row.meta
         if row == NULL or (self.flushed and self.keys.used != used):      # not seen in this table
-            rc = index_get(self.w.ops, self.w.txn, key, old)
+            rc = index_get(self.writer.ops, self.writer.txn, key, old)
             if rc != REC_OK and rc != REC_NONE:
                 return rc
         new.depth = (old.depth + 1) % HIST_STRIDE
         if row == NULL:
-            return index_write(self.w.ops, self.w.txn, key, new)
+            return index_write(self.writer.ops, self.writer.txn, key, new)
         row.meta = new[0]
         return REC_OK
 
     cdef int add_stamp(self, uint64_t main, kv_slice kv) except -2 nogil:
-        """Sets w.stamp for one more record. The first record of a revision decides it."""
-        cdef Writer *w = &self.w
+        """Sets writer.stamp for one more record. The first record of a revision decides it."""
+        cdef Writer *writer = &self.writer
         cdef StampMessage stamp
         cdef kv_slice encoded
         cdef int rc = REC_OK
@@ -349,11 +350,12 @@ cdef class Importer:
             if decode_stamp(encoded if encoded.n else kv_slice(
                     self.stamps.current.p, self.stamps.current.n), &stamp):
                 return REC_CORRUPT
-            w.stamp = Stamp(stamp.time_ms, 0, stamp.message.n != 0)
-            eras_add(&w.eras, main, stamp.time_ms, 0)
-            rc = number_author(&w.authors, w.ops, w.txn, stamp.kind, stamp.author, &w.stamp.author)
-        if rc == REC_OK and w.stamp.has_message:
-            rc = hold_message(w.ops, w.txn, main, stamp.message, 1)
+            writer.stamp = Stamp(stamp.time_ms, 0, stamp.message.n != 0)
+            eras_add(&writer.eras, main, stamp.time_ms, 0)
+            rc = number_author(&writer.authors, writer.ops, writer.txn, stamp.kind, stamp.author,
+                               &writer.stamp.author)
+        if rc == REC_OK and writer.stamp.has_message:
+            rc = hold_message(writer.ops, writer.txn, main, stamp.message, 1)
         return rc
 
     cdef int add_record(self, kv_slice name, kv_slice value) except -2 nogil:
@@ -395,17 +397,18 @@ cdef class Importer:
             new.size_code = size_code(kv.value.n)
         rc = self.add_stamp(main, value) or self.replace_entry(kv.key, &new, &old)
         if rc == REC_OK:
-            rc = append_record(self.w.ops, self.w.txn, main, <uint32_t>sub,
+            rc = append_record(self.writer.ops, self.writer.txn, main, <uint32_t>sub,
                                REC_TOMBSTONE if tombstone else 0, new.depth, old.mod_main,
-                               old.mod_sub, &self.w.stamp, &kv, &crc)
+                               old.mod_sub, &self.writer.stamp, &kv, &crc)
         if rc == REC_OK and new.depth == 0:
-            rc = hist_put(self.w.ops, self.w.txn, kv.key, main, <uint32_t>sub)
+            rc = hist_put(self.writer.ops, self.writer.txn, kv.key, main, <uint32_t>sub)
         if rc == REC_OK and old.lease:
-            rc = lease_detach(self.w.ops, self.w.txn, old.lease, old.mod_main, old.mod_sub)
+            rc = lease_detach(self.writer.ops, self.writer.txn, old.lease, old.mod_main,
+                              old.mod_sub)
         if rc == REC_OK and new.lease:
-            rc = lease_attach(self.w.ops, self.w.txn, new.lease, main, <uint32_t>sub)
+            rc = lease_attach(self.writer.ops, self.writer.txn, new.lease, main, <uint32_t>sub)
         if rc == REC_OK:
-            fold(&self.w.hash, crc)
+            fold(&self.writer.hash, crc)
         return rc
 
     cdef bint add_missing_leases(self) except -1:
@@ -418,46 +421,47 @@ cdef class Importer:
         cdef kv_slice key, value, no_key = kv_slice(NULL, 0)
         cdef uint64_t id = 0
         cdef Lease lease
-        cdef void *cur
+        cdef void *cursor
         cdef int rc = REC_OK, st
         lease.remaining = 0
-        st = self.w.ops.cursor_open(self.w.txn, TREE_LEASE_KEYS, &cur)
+        st = self.writer.ops.cursor_open(self.writer.txn, TREE_LEASE_KEYS, &cursor)
         if st == ST_OK:
-            st = self.w.ops.cursor_seek(cur, no_key, no_key, &key, &value)
+            st = self.writer.ops.cursor_seek(cursor, no_key, no_key, &key, &value)
             while st == ST_OK and rc == REC_OK:
                 id = kv_load_be64(key.p)
-                rc = find_lease(self.w.ops, self.w.txn, <int64_t>id)
+                rc = find_lease(self.writer.ops, self.writer.txn, <int64_t>id)
                 ttl = self.changes.leases.get(<int64_t>id, -1)
                 if rc == REC_NONE or (rc == REC_OK and ttl > 0):    # an ID can be granted again
                     lease.ttl = lease_ttl_max()
                     if 0 <= ttl < lease.ttl:
                         lease.ttl = ttl or ENDED_LEASE_SECONDS
-                    rc = lease_put(&self.w, <int64_t>id, &lease)
+                    rc = lease_put(&self.writer, <int64_t>id, &lease)
                 if id == ~<uint64_t>0:
                     st = ST_NOTFOUND
                 else:
-                    st = self.w.ops.cursor_seek(cur, lease_entry(entry, id + 1, 0, 0), no_key,
-                                                &key, &value)
-            self.w.ops.cursor_close(cur)
+                    st = self.writer.ops.cursor_seek(cursor, lease_entry(entry, id + 1, 0, 0),
+                                                     no_key, &key, &value)
+            self.writer.ops.cursor_close(cursor)
         return rc == REC_OK and st == ST_NOTFOUND
 
     cdef int add_lease(self, kv_slice name, kv_slice value) except -2 nogil:
-        cdef Fields f = fields_of(value.p, value.n)
+        cdef Fields fields = fields_of(value.p, value.n)
         cdef Lease lease
         lease.ttl = lease.remaining = 0
-        while next_field(&f):
-            read_int(&f, 2, &lease.ttl)
-            read_int(&f, 3, &lease.remaining)
-        if name.n != 8 or f.r.bad or not kv_load_be64(name.p):
+        while next_field(&fields):
+            read_int(&fields, 2, &lease.ttl)
+            read_int(&fields, 3, &lease.remaining)
+        if name.n != 8 or fields.reader.bad or not kv_load_be64(name.p):
             return REC_CORRUPT
         if not 0 < lease.ttl <= lease_ttl_max() or lease.remaining < 0:
             return REC_CORRUPT
         lease.remaining = min(lease.remaining, lease.ttl)      # etcd extends leases at an election
-        return lease_put(&self.w, <int64_t>kv_load_be64(name.p), &lease)
+        return lease_put(&self.writer, <int64_t>kv_load_be64(name.p), &lease)
 
     cdef int add_session(self, kv_slice name, kv_slice value) except -2 nogil:
         if name.n != 9 or name.p[0] != c"s":
             return REC_OK              # not a session
-        if self.w.ops.put(self.w.txn, TREE_SESSIONS, kv_slice(name.p + 1, 8), value) != ST_OK:
+        if self.writer.ops.put(self.writer.txn, TREE_SESSIONS, kv_slice(name.p + 1, 8),
+                               value) != ST_OK:
             return REC_FAILED
         return REC_OK

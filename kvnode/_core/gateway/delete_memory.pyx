@@ -51,16 +51,17 @@ cdef struct Estimate:
     int64_t scan_work_left
 
 
-cdef uint64_t measure(Estimate *e, const RangeReq *request, int64_t *work_left) noexcept nogil:
+cdef uint64_t measure(Estimate *estimate, const RangeReq *request,
+                      int64_t *work_left) noexcept nogil:
     """Returns the count of a Range with `count_only`, and otherwise the average size of a key."""
     cdef RangeState state
     cdef uint64_t before = work_done()
     if work_left[0] <= 0:
         return 0
-    range_init(&state, request, e.revision, 0, NULL, e.out)
+    range_init(&state, request, estimate.revision, 0, NULL, estimate.out)
     state.sizing = True
-    range_step(&state, e.ops, e.txn, 0, work_left[0] if request.count_only else SAMPLE_WORK, 0,
-               e.out)
+    range_step(&state, estimate.ops, estimate.txn, 0,
+               work_left[0] if request.count_only else SAMPLE_WORK, 0, estimate.out)
     work_left[0] -= WORK_PER_RANGE + work_done() - before
     cdef uint64_t found = state.count
     if found and not request.count_only:
@@ -69,7 +70,7 @@ cdef uint64_t measure(Estimate *e, const RangeReq *request, int64_t *work_left) 
     return found
 
 
-cdef uint64_t of_delete(Estimate *e, const DeleteReq *delete) noexcept nogil:
+cdef uint64_t of_delete(Estimate *estimate, const DeleteReq *delete) noexcept nogil:
     cdef RangeReq request
     if delete.key.n == 0 or delete.range_end.n == 0:
         return 0
@@ -77,44 +78,47 @@ cdef uint64_t of_delete(Estimate *e, const DeleteReq *delete) noexcept nogil:
     request.key = delete.key
     request.range_end = delete.range_end
     request.count_only = True
-    cdef uint64_t keys = measure(e, &request, &e.count_work_left)
-    if keys == 0 or keys * BYTES_PER_KEY > e.bytes_max:
+    cdef uint64_t keys = measure(estimate, &request, &estimate.count_work_left)
+    if keys == 0 or keys * BYTES_PER_KEY > estimate.bytes_max:
         return keys * BYTES_PER_KEY
     request.count_only = False
     request.keys_only = True
-    cdef uint64_t each = BYTES_PER_KEY + KEY_COPIES * measure(e, &request, &e.scan_work_left)
+    cdef uint64_t each = (BYTES_PER_KEY
+                          + KEY_COPIES * measure(estimate, &request, &estimate.scan_work_left))
     if delete.prev_kv:
         request.keys_only = False
-        each += RESPONSE_COPIES * measure(e, &request, &e.scan_work_left)
+        each += RESPONSE_COPIES * measure(estimate, &request, &estimate.scan_work_left)
     return keys * each
 
 
-cdef uint64_t of_branch(Estimate *e, const Op *ops, size_t count) noexcept nogil:
+cdef uint64_t of_branch(Estimate *estimate, const Op *ops, size_t count) noexcept nogil:
     cdef uint64_t size = 0
     cdef size_t i
     for i in range(count):
         if ops[i].kind == OP_DELETE_RANGE:
-            size += of_delete(e, ops[i].body.delete_req)
+            size += of_delete(estimate, ops[i].body.delete_req)
         elif ops[i].kind == OP_TXN:
-            size += of_txn(e, ops[i].body.txn_req)
+            size += of_txn(estimate, ops[i].body.txn_req)
     return size
 
 
-cdef uint64_t of_txn(Estimate *e, const TxnReq *txn) noexcept nogil:
-    return max(of_branch(e, txn.success, txn.success_n), of_branch(e, txn.failure, txn.failure_n))
+cdef uint64_t of_txn(Estimate *estimate, const TxnReq *txn) noexcept nogil:
+    return max(of_branch(estimate, txn.success, txn.success_n),
+               of_branch(estimate, txn.failure, txn.failure_n))
 
 
-cdef uint64_t of_encoded_txn(Estimate *e, kv_slice body, kv_arena *arena) noexcept nogil:
+cdef uint64_t of_encoded_txn(Estimate *estimate, kv_slice body, kv_arena *arena) noexcept nogil:
     cdef TxnReq txn
     kv_arena_reset(arena)
-    return of_txn(e, &txn) if decode_txn(body.p, body.n, &txn, arena) == CODE_OK else 0
+    return of_txn(estimate, &txn) if decode_txn(body.p, body.n, &txn, arena) == CODE_OK else 0
 
 
-cdef uint64_t of_lease(Estimate *e, int64_t lease) noexcept nogil:
+cdef uint64_t of_lease(Estimate *estimate, int64_t lease) noexcept nogil:
     cdef uint8_t start[LEASE_KEY_BYTES]
     cdef uint8_t end[LEASE_KEY_BYTES]
     cdef uint64_t keys = 0
-    cdef Scan scan = scan_range(e.ops, e.txn, TREE_LEASE_KEYS, lease_entry(start, lease, 0, 0),
+    cdef Scan scan = scan_range(estimate.ops,
+                                estimate.txn, TREE_LEASE_KEYS, lease_entry(start, lease, 0, 0),
                                 lease_entry(end, lease, UINT64_MAX, UINT32_MAX))
     while keys < WORK_MAX and scan_next(&scan):
         keys += 1
@@ -124,21 +128,21 @@ cdef uint64_t of_lease(Estimate *e, int64_t lease) noexcept nogil:
 
 cdef uint64_t delete_memory(RangeReader reader, int kind, kv_slice body, uint64_t bytes_max,
                             kv_arena *arena) noexcept:
-    cdef Estimate e = Estimate(&reader.store.ops, reader.txn, reader.heads.revision, &reader.out,
-                               bytes_max, WORK_MAX, WORK_MAX)
+    cdef Estimate estimate = Estimate(&reader.store.ops, reader.txn, reader.heads.revision,
+                                      &reader.out, bytes_max, WORK_MAX, WORK_MAX)
     cdef Fields items = fields_of(body.p, body.n)
     cdef DeleteReq delete
     cdef LeaseReq lease
     cdef uint64_t size = 0
     if kind == KIND_DELETE_RANGE:
         decode_delete_range(body.p, body.n, &delete)
-        size = of_delete(&e, &delete)
+        size = of_delete(&estimate, &delete)
     elif kind == KIND_LEASE_REVOKE:
         decode_lease(body.p, body.n, &lease)
-        size = of_lease(&e, lease.id)
+        size = of_lease(&estimate, lease.id)
     elif kind == KIND_TXN:
-        size = of_encoded_txn(&e, body, arena)
+        size = of_encoded_txn(&estimate, body, arena)
     elif kind == KIND_TXN_BATCH:
         while next_repeated(&items, FIELD_TXN_BATCH_TXNS):
-            size += of_encoded_txn(&e, items.data, arena)
+            size += of_encoded_txn(&estimate, items.data, arena)
     return size

@@ -48,12 +48,12 @@ cdef int applied_status = Code.APPLIED.status[0]
 
 cdef bytes applied_text(int kind, const uint8_t *p, size_t n):
     """Returns the text for APPLIED, given the response's header and `succeeded`."""
-    cdef kv_rd r
-    kv_rd_init(&r, p, n)
+    cdef kv_rd reader
+    kv_rd_init(&reader, p, n)
     fields = {}
-    while kv_rd_left(&r) and not r.bad:
-        tag = kv_get_varint(&r)
-        fields[tag] = kv_get_varint(&r)      # the header's length is followed by its own varints
+    while kv_rd_left(&reader) and not reader.bad:
+        tag = kv_get_varint(&reader)
+        fields[tag] = kv_get_varint(&reader)  # the header's length is followed by its own varints
     succeeded = n > 2 + <size_t> p[1] if kind == KIND_TXN and n > 1 else None
     return str(AppliedError(fields.get(TAG_RESPONSE_HEADER_REVISION, 0), succeeded)).encode()
 

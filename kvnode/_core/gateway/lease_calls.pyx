@@ -169,15 +169,15 @@ cdef class LeaseCalls(Methods):
         self.enqueue(Request(Call(0, 0), self.last_callback, user, 0, False), KINDS.index(kind),
                      body, len(body))
 
-    cdef int enqueue(self, Request r, int method, const uint8_t *p, size_t n) except -1:
+    cdef int enqueue(self, Request request, int method, const uint8_t *p, size_t n) except -1:
         cdef LeaseReq decoded
-        cdef bint is_stream = method == KEEP_ALIVE and not r.callback
+        cdef bint is_stream = method == KEEP_ALIVE and not request.callback
         cdef int code = decode_lease(p, n, &decoded)
-        if code or self.open_count >= self.most or is_stream and self.is_full(r):
-            return self.refuse(r, code or CODE_TOO_MANY_REQUESTS)
-        r.lease = decoded.id
-        r.keys = decoded.keys
-        self.queued[method].push_back(r)
+        if code or self.open_count >= self.most or is_stream and self.is_full(request):
+            return self.refuse(request, code or CODE_TOO_MANY_REQUESTS)
+        request.lease = decoded.id
+        request.keys = decoded.keys
+        self.queued[method].push_back(request)
         if method == KEEP_ALIVE:
             self.keep_alives += 1
         self.open_count += 1
@@ -350,11 +350,11 @@ cdef class LeaseCalls(Methods):
 
     # --- listings -------------------------------------------------------------------------------
 
-    cdef int add_job(self, Request r, Listing listing) except -1:
+    cdef int add_job(self, Request request, Listing listing) except -1:
         cdef Job job = Job()
-        job.request = r
+        job.request = request
         job.listing = listing
-        self.jobs.setdefault(r.user, deque()).append(job)
+        self.jobs.setdefault(request.user, deque()).append(job)
         self.open_count += 1
         return 0
 
@@ -398,68 +398,72 @@ cdef class LeaseCalls(Methods):
 
     # --- responses ------------------------------------------------------------------------------
 
-    cdef bint is_full(self, Request r) noexcept:
+    cdef bint is_full(self, Request request) noexcept:
         """Whether the client is gone or is not reading its responses."""
-        if not r.callback:
-            return self.calls.space(r.call) <= 0
-        is_wanted = self.callbacks[r.callback][1]
+        if not request.callback:
+            return self.calls.space(request.call) <= 0
+        is_wanted = self.callbacks[request.callback][1]
         return is_wanted is not None and not is_wanted()
 
     cdef int finish(self, Call call, int code) except -1:
         cdef bint streaming = self.streams.erase(key_of(call))
         return self.calls.finish_code(call, code, streaming)
 
-    cdef int refuse(self, Request r, int code) except -1:
-        if not r.callback:
-            return self.finish(r.call, code)
-        self.callbacks.pop(r.callback)[0](code, b"")
+    cdef int refuse(self, Request request, int code) except -1:
+        if not request.callback:
+            return self.finish(request.call, code)
+        self.callbacks.pop(request.callback)[0](code, b"")
         return 0
 
-    cdef kv_buf *open_response(self, Request r, int64_t revision) except NULL:
+    cdef kv_buf *open_response(self, Request request, int64_t revision) except NULL:
         self.scratch.n = 0
-        cdef kv_buf *out = &self.scratch if r.callback else self.calls.begin_message(r.call)
+        cdef kv_buf *out = (&self.scratch if request.callback
+                            else self.calls.begin_message(request.call))
         self.head.revision = revision
         put_header(out, &self.head)
         return out
 
-    cdef int close_response(self, Request r) except -1:
-        cdef Stream *s
-        if r.callback:
-            self.callbacks.pop(r.callback)[0](CODE_OK, self.take_scratch())
+    cdef int close_response(self, Request request) except -1:
+        cdef Stream *stream
+        if request.callback:
+            self.callbacks.pop(request.callback)[0](CODE_OK, self.take_scratch())
             return 0
-        self.calls.end_message(r.call)
-        if self.streams.count(key_of(r.call)):
-            s = &self.streams[key_of(r.call)]
-            s.pending -= 1
-            if s.pending or not s.half_closed:
+        self.calls.end_message(request.call)
+        if self.streams.count(key_of(request.call)):
+            stream = &self.streams[key_of(request.call)]
+            stream.pending -= 1
+            if stream.pending or not stream.half_closed:
                 return 0
-        return self.finish(r.call, CODE_OK)
+        return self.finish(request.call, CODE_OK)
 
     cdef int answer_batch(self, Batch batch, RangeReader reader) except -1:
         cdef const uint8_t *p = <const uint8_t *>batch.reply + HEAD_BYTES
         cdef size_t i
-        cdef Request r
+        cdef Request request
         self.open_count -= batch.requests.size()
         for i in range(batch.requests.size()):
-            r = batch.requests[i]
+            request = batch.requests[i]
             if batch.method == KEEP_ALIVE:
-                put_lease_response(
-                    self.open_response(r, batch.revision), r.lease, kv_load_u64(p + 8 * i))
-                self.close_response(r)
+                put_lease_response(self.open_response(request, batch.revision), request.lease,
+                                   kv_load_u64(p + 8 * i))
+                self.close_response(request)
             elif batch.method == LEASES:
-                self.add_job(r, IdListing(memoryview(batch.reply)[HEAD_BYTES:], batch.revision))
-            elif self.is_full(r):
-                self.refuse(r, CODE_TOO_MANY_REQUESTS)
+                self.add_job(request,
+                             IdListing(memoryview(batch.reply)[HEAD_BYTES:], batch.revision))
+            elif self.is_full(request):
+                self.refuse(request, CODE_TOO_MANY_REQUESTS)
             else:
-                self.answer_time(r, reader, kv_load_u64(p + 16 * i), kv_load_u64(p + 16 * i + 8))
+                self.answer_time(request, reader, kv_load_u64(p + 16 * i),
+                                 kv_load_u64(p + 16 * i + 8))
         return 0
 
-    cdef int answer_time(self, Request r, RangeReader reader, int64_t left,
+    cdef int answer_time(self, Request request, RangeReader reader, int64_t left,
                          int64_t granted) except -1:
-        if r.keys:
-            return self.add_job(r, KeyListing(r.lease, left, granted))
-        put_time_to_live(self.open_response(r, reader.heads.revision), r.lease, left, granted)
-        return self.close_response(r)
+        if request.keys:
+            return self.add_job(request, KeyListing(request.lease, left, granted))
+        put_time_to_live(self.open_response(request, reader.heads.revision), request.lease, left,
+                         granted)
+        return self.close_response(request)
 
     def finish_streams(self) -> None:
         """Ends all keep-alive streams at shutdown, so that their clients move to other members."""

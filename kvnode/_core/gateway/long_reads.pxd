@@ -61,18 +61,18 @@ cdef class LongReads:
 
     cdef LongRead *new_read(self, const RequestHandle *ref, const uint8_t *body, size_t n,
                             const RespHeader *head) except NULL
-    cdef bint may_continue(self, ResponseWriter writer, LongRead *r) noexcept
-    cdef void charge(self, LongRead *r) noexcept
-    cdef bint step_one(self, RangeReader reader, LongRead *r) except -1
-    cdef bint step_whole(self, RangeReader reader, LongRead *r) except -1
-    cdef bint step_txn(self, ResponseWriter writer, RangeReader reader, LongRead *r) except -1
-    cdef int txn_slice(self, RangeReader reader, LongRead *r) noexcept
-    cdef bint end_slice(self, LongRead *r, int rc) except -1
-    cdef bint refuse_large(self, LongRead *r, uint64_t size) except -1
-    cdef bint start_message(self, Calls calls, LongRead *r) except -1
-    cdef int end(self, LongRead *r, int code) except -1
-    cdef int note(self, LongRead *r, int code, uint64_t now_ns) except -1
-    cdef int drop(self, LongRead *r) except -1
+    cdef bint may_continue(self, ResponseWriter writer, LongRead *read) noexcept
+    cdef void charge(self, LongRead *read) noexcept
+    cdef bint step_one(self, RangeReader reader, LongRead *read) except -1
+    cdef bint step_whole(self, RangeReader reader, LongRead *read) except -1
+    cdef bint step_txn(self, ResponseWriter writer, RangeReader reader, LongRead *read) except -1
+    cdef int txn_slice(self, RangeReader reader, LongRead *read) noexcept
+    cdef bint end_slice(self, LongRead *read, int rc) except -1
+    cdef bint refuse_large(self, LongRead *read, uint64_t size) except -1
+    cdef bint start_message(self, Calls calls, LongRead *read) except -1
+    cdef int end(self, LongRead *read, int code) except -1
+    cdef int note(self, LongRead *read, int code, uint64_t now_ns) except -1
+    cdef int drop(self, LongRead *read) except -1
 
 cdef int read_slice(RangeReader reader, RangeState *state, kv_buf *out) noexcept nogil
 cdef int read_code(int rc) noexcept nogil

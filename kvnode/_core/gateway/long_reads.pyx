@@ -78,70 +78,71 @@ cdef int read_code(int rc) noexcept nogil:
     return CODE_CORRUPT if rc == REC_CORRUPT else CODE_UNAVAILABLE
 
 
-cdef void long_free(LongRead *r) noexcept nogil:
-    range_free(&r.state)
-    read_txn_free(&r.txn)
-    kv_buf_free(&r.saved.at)
-    kv_buf_free(&r.out)
-    del r
+cdef void long_free(LongRead *read) noexcept nogil:
+    range_free(&read.state)
+    read_txn_free(&read.txn)
+    kv_buf_free(&read.saved.at)
+    kv_buf_free(&read.out)
+    del read
 
 
-cdef bint holds_too_much(MemoryAccounts accounts, const LongRead *r) noexcept:
-    return r.held > LARGE_HELD_BYTES and accounts.over_limit(accounts.of(&r.ref))
+cdef bint holds_too_much(MemoryAccounts accounts, const LongRead *read) noexcept:
+    return read.held > LARGE_HELD_BYTES and accounts.over_limit(accounts.of(&read.ref))
 
 
-cdef int size_slice(RangeReader reader, LongRead *r) noexcept:
+cdef int size_slice(RangeReader reader, LongRead *read) noexcept:
     """Runs a slice of the first pass. Returns REC_OK when the message's size is known."""
-    cdef int rc = read_slice(reader, &r.state, &r.out)
-    r.last = rc == REC_OK
-    r.more = r.state.more
-    r.count = r.state.count
-    return REC_OK if rc == RANGE_MORE and r.state.stopped else rc
+    cdef int rc = read_slice(reader, &read.state, &read.out)
+    read.last = rc == REC_OK
+    read.more = read.state.more
+    read.count = read.state.count
+    return REC_OK if rc == RANGE_MORE and read.state.stopped else rc
 
 
-cdef int send_slice(Calls calls, RangeReader reader, LongRead *r) except -100:
+cdef int send_slice(Calls calls, RangeReader reader, LongRead *read) except -100:
     """Runs a slice of the second pass. Returns REC_OK when the message is complete."""
-    cdef int rc = read_slice(reader, &r.state, &r.out)
-    if rc == RANGE_MORE and r.state.stopped:
-        if r.last:
-            range_finish(&r.out, &r.req, r.more, r.count)
+    cdef int rc = read_slice(reader, &read.state, &read.out)
+    if rc == RANGE_MORE and read.state.stopped:
+        if read.last:
+            range_finish(&read.out, &read.req, read.more, read.count)
         rc = REC_OK
-    return send_chunk(calls, r, rc)
+    return send_chunk(calls, read, rc)
 
 
-cdef int send_chunk(Calls calls, LongRead *r, int rc) except -100:
+cdef int send_chunk(Calls calls, LongRead *read, int rc) except -100:
     """Sends the output of a slice that ended with `rc`. Returns `rc`, or a failure."""
     if rc != REC_OK and rc != RANGE_MORE:
         return rc
-    if r.out.err:
+    if read.out.err:
         return REC_NOMEM
-    if r.out.n > r.left or (rc == REC_OK and r.out.n != r.left):
+    if read.out.n > read.left or (rc == REC_OK and read.out.n != read.left):
         return REC_CORRUPT
-    r.left -= r.out.n
-    r.sent += r.out.n
-    calls.add_long(call_of(&r.ref), r.out.p, r.out.n)
-    kv_buf_clear(&r.out)
+    read.left -= read.out.n
+    read.sent += read.out.n
+    calls.add_long(call_of(&read.ref), read.out.p, read.out.n)
+    kv_buf_clear(&read.out)
     return rc
 
 
-cdef int64_t next_keys_max(LongRead *r, int64_t stream_bytes) noexcept:
+cdef int64_t next_keys_max(LongRead *read, int64_t stream_bytes) noexcept:
     """Returns the number of keys for a RangeStream's next message, given the one just sent."""
     # etcd includes the header's revision, more and count in the size.
-    cdef int64_t size = (r.state.size + 5 + kv_varint_size(<uint64_t> r.head.revision)
-                         + 1 + kv_varint_size(<uint64_t> r.keys_max + 1))
+    cdef int64_t size = (read.state.size + 5 + kv_varint_size(<uint64_t> read.head.revision)
+                         + 1 + kv_varint_size(<uint64_t> read.keys_max + 1))
     if size < stream_bytes // 2:
-        return r.keys_max * 2
-    return max(r.keys_max // 2, 1) if size > stream_bytes * 2 else r.keys_max
+        return read.keys_max * 2
+    return max(read.keys_max // 2, 1) if size > stream_bytes * 2 else read.keys_max
 
 
-cdef void start_sizing(LongRead *r, int64_t keys_max) noexcept:
+cdef void start_sizing(LongRead *read, int64_t keys_max) noexcept:
     """Starts the first pass of a RangeStream's next message."""
-    r.keys_max = min(keys_max, r.state.limit - r.state.emitted) if r.state.limit else keys_max
-    range_save(&r.state, &r.saved)
-    r.state.size = 0
-    r.state.sizing = True
-    r.state.stop_hard = False
-    r.state.stop_at = r.state.emitted + r.keys_max
+    read.keys_max = (min(keys_max, read.state.limit - read.state.emitted) if read.state.limit
+                     else keys_max)
+    range_save(&read.state, &read.saved)
+    read.state.size = 0
+    read.state.sizing = True
+    read.state.stop_hard = False
+    read.state.stop_at = read.state.emitted + read.keys_max
 
 
 cdef class LongReads:
@@ -157,14 +158,14 @@ cdef class LongReads:
                                    writers.accounts.all_max // 5 * 3)
 
     def __dealloc__(self):
-        for r in self.reads:
-            long_free(r)
+        for read in self.reads:
+            long_free(read)
 
     def lowest(self) -> int:
         """Returns the lowest revision being read, or 0 if there is none."""
         cdef int64_t revision, lowest = 0
-        for r in self.reads:
-            revision = r.txn.lowest if r.is_txn else r.state.revision
+        for read in self.reads:
+            revision = read.txn.lowest if read.is_txn else read.state.revision
             lowest = min(lowest, revision) if lowest else revision
         return lowest
 
@@ -172,68 +173,68 @@ cdef class LongReads:
         """Returns the bytes left for a sorted read: at least 1, because 0 means unlimited."""
         cdef size_t used = 0
         count_work(self.reads.size() // 8)
-        for r in self.reads:
-            used += (r.state.items_cap + r.txn.range.items_cap) * sizeof(r.state.items[0])
+        for read in self.reads:
+            used += (read.state.items_cap + read.txn.range.items_cap) * sizeof(read.state.items[0])
         return SORT_BYTES_MAX - used if used < SORT_BYTES_MAX else 1
 
     # --- starting -------------------------------------------------------------------------------
 
     cdef LongRead *new_read(self, const RequestHandle *ref, const uint8_t *body, size_t n,
                             const RespHeader *head) except NULL:
-        cdef LongRead *r = new LongRead()
-        r.body.assign(body, body + n)
-        r.ref = ref[0]
-        r.head = head[0]
-        r.queued_ns = self.queued_ns
-        r.started_ns = meter_now_ns()
+        cdef LongRead *read = new LongRead()
+        read.body.assign(body, body + n)
+        read.ref = ref[0]
+        read.head = head[0]
+        read.queued_ns = self.queued_ns
+        read.started_ns = meter_now_ns()
         self.writers.accounts.count_long(ref, 1)
-        return r
+        return read
 
     cdef int take(self, const RequestHandle *ref, const uint8_t *body, size_t body_n,
                   RangeState *state, int phase, const RespHeader *head, const uint8_t *done,
                   size_t done_n) except -1:
-        cdef LongRead *r = self.new_read(ref, body, body_n, head)
-        decode_range(r.body.data(), body_n, &r.req)
-        r.state = state[0]
-        r.state.req = &r.req
+        cdef LongRead *read = self.new_read(ref, body, body_n, head)
+        decode_range(read.body.data(), body_n, &read.req)
+        read.state = state[0]
+        read.state.req = &read.req
         memset(state, 0, sizeof(RangeState))
-        r.head.revision = r.state.head_revision
-        if self.writers.of(ref).calls is not None and not r.req.count_only:
-            r.mode = LONG_CHUNKED
-            r.saved.phase = phase
-            r.state.sizing = True
-            r.state.size = done_n
+        read.head.revision = read.state.head_revision
+        if self.writers.of(ref).calls is not None and not read.req.count_only:
+            read.mode = LONG_CHUNKED
+            read.saved.phase = phase
+            read.state.sizing = True
+            read.state.size = done_n
         else:
-            kv_put_bytes(&r.out, done, done_n)
-        self.charge(r)
-        self.reads.push_back(r)
+            kv_put_bytes(&read.out, done, done_n)
+        self.charge(read)
+        self.reads.push_back(read)
         return 0
 
     cdef int start_stream(self, const RequestHandle *ref, const uint8_t *body, size_t body_n,
                           const RespHeader *head, RangeReader reader) except -1:
-        cdef LongRead *r = self.new_read(ref, body, body_n, head)
-        decode_range(r.body.data(), body_n, &r.req)
-        cdef int code = range_init(&r.state, &r.req, <int64_t> reader.heads.revision,
-                                   <int64_t> reader.heads.compacted, NULL, &r.out)
-        r.mode = LONG_STREAM
+        cdef LongRead *read = self.new_read(ref, body, body_n, head)
+        decode_range(read.body.data(), body_n, &read.req)
+        cdef int code = range_init(&read.state, &read.req, <int64_t> reader.heads.revision,
+                                   <int64_t> reader.heads.compacted, NULL, &read.out)
+        read.mode = LONG_STREAM
         if code != CODE_OK:
-            return self.end(r, code)
-        r.head.revision = r.state.head_revision
-        start_sizing(r, FIRST_KEYS)
-        if not self.step_one(reader, r):
-            self.reads.push_back(r)
+            return self.end(read, code)
+        read.head.revision = read.state.head_revision
+        start_sizing(read, FIRST_KEYS)
+        if not self.step_one(reader, read):
+            self.reads.push_back(read)
         return 0
 
     cdef int start_txn(self, const RequestHandle *ref, const uint8_t *body, size_t body_n,
                        const RespHeader *head, RangeReader reader) except -1:
-        cdef LongRead *r = self.new_read(ref, body, body_n, head)
-        r.is_txn = True
-        r.mode = LONG_WHOLE if self.writers.of(ref).calls is None else LONG_CHUNKED
-        cdef int rc = read_txn_init(&r.txn, reader, kv_slice(r.body.data(), body_n), head)
+        cdef LongRead *read = self.new_read(ref, body, body_n, head)
+        read.is_txn = True
+        read.mode = LONG_WHOLE if self.writers.of(ref).calls is None else LONG_CHUNKED
+        cdef int rc = read_txn_init(&read.txn, reader, kv_slice(read.body.data(), body_n), head)
         if rc != REC_OK:
-            return self.end(r, read_code(rc))
-        if not self.step_one(reader, r):
-            self.reads.push_back(r)
+            return self.end(read, read_code(rc))
+        if not self.step_one(reader, read):
+            self.reads.push_back(read)
         return 0
 
     # --- turns ----------------------------------------------------------------------------------
@@ -242,164 +243,165 @@ cdef class LongReads:
         """Advances some reads by one slice. Returns True if more work is ready."""
         cdef size_t _
         cdef int slices = 0
-        cdef LongRead *r
+        cdef LongRead *read
         cdef ResponseWriter writer
         cdef bint ready = False
         cdef size_t served = 0       # the reads up to the last that got a slice
         cdef size_t kept = 0
         # The other reads stay in the list during a slice, because sort_space counts them.
         for _ in range(self.reads.size()):
-            r = self.reads.front()
+            read = self.reads.front()
             self.reads.pop_front()
-            writer = self.writers.of(&r.ref)
-            if not writer.alive(&r.ref):
-                self.note(r, CODE_CANCELLED, meter_now_ns())
-                self.drop(r)
+            writer = self.writers.of(&read.ref)
+            if not writer.alive(&read.ref):
+                self.note(read, CODE_CANCELLED, meter_now_ns())
+                self.drop(read)
                 continue
-            if slices < TURN_SLICES and self.may_continue(writer, r):
+            if slices < TURN_SLICES and self.may_continue(writer, read):
                 slices += 1
-                if self.step_one(reader, r):
+                if self.step_one(reader, read):
                     continue
                 served = kept + 1
-            ready = self.may_continue(writer, r) or ready
-            self.reads.push_back(r)
+            ready = self.may_continue(writer, read) or ready
+            self.reads.push_back(read)
             kept += 1
         # The reads that got a slice come last in the next turn.
         rotate(self.reads.begin(), self.reads.begin() + served, self.reads.end())
         return ready
 
-    cdef bint may_continue(self, ResponseWriter writer, LongRead *r) noexcept:
+    cdef bint may_continue(self, ResponseWriter writer, LongRead *read) noexcept:
         """Whether there is space for the output of another slice."""
         cdef MemoryAccounts accounts = self.writers.accounts
-        if r.is_txn and not r.txn.measured:
+        if read.is_txn and not read.txn.measured:
             return True
-        if r.mode != LONG_WHOLE:
-            return r.state.sizing or writer.calls.space(call_of(&r.ref)) > 0
-        if not accounts.full(accounts.of(&r.ref)):
+        if read.mode != LONG_WHOLE:
+            return read.state.sizing or writer.calls.space(call_of(&read.ref)) > 0
+        if not accounts.full(accounts.of(&read.ref)):
             return True
         if self.large == NULL and not accounts.crowded(1):
-            self.large = r
-        return self.large == r
+            self.large = read
+        return self.large == read
 
-    cdef void charge(self, LongRead *r) noexcept:
+    cdef void charge(self, LongRead *read) noexcept:
         cdef MemoryAccounts accounts = self.writers.accounts
-        accounts.count_out(accounts.of(&r.ref), <int64_t> r.out.n - r.charged)
-        r.charged = <int64_t> r.out.n
-        cdef int64_t held = (r.body.size() + read_txn_bytes(&r.txn)
-                             + revisions_bytes(&r.state.stamped))
-        accounts.count_in(accounts.of(&r.ref), held - r.held)
-        r.held = held
+        accounts.count_out(accounts.of(&read.ref), <int64_t> read.out.n - read.charged)
+        read.charged = <int64_t> read.out.n
+        cdef int64_t held = (read.body.size() + read_txn_bytes(&read.txn)
+                             + revisions_bytes(&read.state.stamped))
+        accounts.count_in(accounts.of(&read.ref), held - read.held)
+        read.held = held
 
-    cdef bint step_one(self, RangeReader reader, LongRead *r) except -1:
+    cdef bint step_one(self, RangeReader reader, LongRead *read) except -1:
         """Advances a read by one slice. Returns True if it has ended and was freed."""
-        cdef ResponseWriter writer = self.writers.of(&r.ref)
+        cdef ResponseWriter writer = self.writers.of(&read.ref)
         cdef int rc
-        if r.is_txn:
-            return self.step_txn(writer, reader, r)
-        r.state.items_bytes_max = self.sort_space()
-        if r.mode == LONG_WHOLE:
-            return self.step_whole(reader, r)
+        if read.is_txn:
+            return self.step_txn(writer, reader, read)
+        read.state.items_bytes_max = self.sort_space()
+        if read.mode == LONG_WHOLE:
+            return self.step_whole(reader, read)
         # Both passes of a small message take less than a slice.
         for _ in range(2):
-            if r.state.sizing:
-                rc = size_slice(reader, r)
-                self.charge(r)          # the second pass needs no more memory than this
-                if holds_too_much(self.writers.accounts, r):
+            if read.state.sizing:
+                rc = size_slice(reader, read)
+                self.charge(read)          # the second pass needs no more memory than this
+                if holds_too_much(self.writers.accounts, read):
                     rc = REC_NOMEM
                 if rc == RANGE_MORE:
                     return False
                 if rc != REC_OK:
-                    self.end(r, read_code(rc))
+                    self.end(read, read_code(rc))
                     return True
-                if self.start_message(writer.calls, r):
+                if self.start_message(writer.calls, read):
                     return True
-            if writer.calls.space(call_of(&r.ref)) <= 0:
+            if writer.calls.space(call_of(&read.ref)) <= 0:
                 break
-            rc = send_slice(writer.calls, reader, r)
+            rc = send_slice(writer.calls, reader, read)
             if rc == RANGE_MORE:
                 break
-            if rc != REC_OK or r.last:
-                self.end(r, read_code(rc))
+            if rc != REC_OK or read.last:
+                self.end(read, read_code(rc))
                 return True
-            start_sizing(r, next_keys_max(r, self.stream_bytes))
-        if r.out.n == 0 and writer.calls.space(call_of(&r.ref)) <= 0:
-            kv_buf_trim(&r.out, 0)
+            start_sizing(read, next_keys_max(read, self.stream_bytes))
+        if read.out.n == 0 and writer.calls.space(call_of(&read.ref)) <= 0:
+            kv_buf_trim(&read.out, 0)
         return False
 
-    cdef bint step_whole(self, RangeReader reader, LongRead *r) except -1:
-        cdef int rc = read_slice(reader, &r.state, &r.out)
-        self.charge(r)
-        return self.refuse_large(r, r.out.n) or self.end_slice(r, rc)
+    cdef bint step_whole(self, RangeReader reader, LongRead *read) except -1:
+        cdef int rc = read_slice(reader, &read.state, &read.out)
+        self.charge(read)
+        return self.refuse_large(read, read.out.n) or self.end_slice(read, rc)
 
-    cdef bint step_txn(self, ResponseWriter writer, RangeReader reader, LongRead *r) except -1:
+    cdef bint step_txn(self, ResponseWriter writer, RangeReader reader, LongRead *read) except -1:
         """Runs a slice of each pass, so that a small Txn is answered at once."""
         cdef MemoryAccounts accounts = self.writers.accounts
         cdef int rc
-        if not r.txn.measured:
-            rc = self.txn_slice(reader, r)
-            self.charge(r)
-            if holds_too_much(accounts, r):
+        if not read.txn.measured:
+            rc = self.txn_slice(reader, read)
+            self.charge(read)
+            if holds_too_much(accounts, read):
                 rc = REC_NOMEM
-            if rc != REC_OK or r.txn.code:
-                return self.end_slice(r, rc)
-            r.left = r.txn.whole.size
-            if self.refuse_large(r, r.left):
+            if rc != REC_OK or read.txn.code:
+                return self.end_slice(read, rc)
+            read.left = read.txn.whole.size
+            if self.refuse_large(read, read.left):
                 return True
-            if r.mode == LONG_CHUNKED:
-                writer.calls.begin_long(call_of(&r.ref), r.left)
-        rc = self.txn_slice(reader, r)
-        if r.mode == LONG_CHUNKED:
-            rc = send_chunk(writer.calls, r, rc)
-            kv_buf_trim(&r.out, 0)
-        self.charge(r)
-        return self.end_slice(r, rc)
+            if read.mode == LONG_CHUNKED:
+                writer.calls.begin_long(call_of(&read.ref), read.left)
+        rc = self.txn_slice(reader, read)
+        if read.mode == LONG_CHUNKED:
+            rc = send_chunk(writer.calls, read, rc)
+            kv_buf_trim(&read.out, 0)
+        self.charge(read)
+        return self.end_slice(read, rc)
 
-    cdef int txn_slice(self, RangeReader reader, LongRead *r) noexcept:
-        r.txn.sort_bytes_max = self.sort_space()
-        cdef int rc = read_txn_step(&r.txn, reader, SLICE_WORK, SLICE_BYTES, &r.out)
+    cdef int txn_slice(self, RangeReader reader, LongRead *read) noexcept:
+        read.txn.sort_bytes_max = self.sort_space()
+        cdef int rc = read_txn_step(&read.txn, reader, SLICE_WORK, SLICE_BYTES, &read.out)
         return rc
 
-    cdef bint end_slice(self, LongRead *r, int rc) except -1:
+    cdef bint end_slice(self, LongRead *read, int rc) except -1:
         """Ends the read unless `rc` is RANGE_MORE. Returns whether it has ended."""
         if rc != RANGE_MORE:
-            self.end(r, r.txn.code or read_code(rc))
+            self.end(read, read.txn.code or read_code(rc))
         return rc != RANGE_MORE
 
-    cdef bint refuse_large(self, LongRead *r, uint64_t size) except -1:
+    cdef bint refuse_large(self, LongRead *read, uint64_t size) except -1:
         """Ends the read if it may not send `size` bytes at once. Returns whether it has ended."""
-        cdef ResponseWriter writer = self.writers.of(&r.ref)
-        if r.mode == LONG_WHOLE and size > self.whole_bytes_max:
-            writer.refuse(&r.ref, CODE_REQUEST_TOO_LARGE, b"the response is larger than %d bytes: "
+        cdef ResponseWriter writer = self.writers.of(&read.ref)
+        if read.mode == LONG_WHOLE and size > self.whole_bytes_max:
+            writer.refuse(&read.ref, CODE_REQUEST_TOO_LARGE,
+                          b"the response is larger than %d bytes: "
                           b"read fewer keys at a time" % self.whole_bytes_max)
         elif size > self.message_bytes_max:
             writer.calls.finish(
-                call_of(&r.ref), GRPC_RESOURCE_EXHAUSTED, b"grpc: trying to send message larger "
+                call_of(&read.ref), GRPC_RESOURCE_EXHAUSTED, b"grpc: trying to send message larger "
                 b"than max (%d vs. %d)" % (size, self.message_bytes_max))
         else:
             return False
-        self.note(r, CODE_REQUEST_TOO_LARGE, meter_now_ns())
-        self.drop(r)
+        self.note(read, CODE_REQUEST_TOO_LARGE, meter_now_ns())
+        self.drop(read)
         return True
 
-    cdef bint start_message(self, Calls calls, LongRead *r) except -1:
+    cdef bint start_message(self, Calls calls, LongRead *read) except -1:
         """Starts the second pass. Returns True if the message is too large and the read ended."""
-        cdef uint64_t inner = r.state.size
-        kv_buf_clear(&r.out)
-        if r.mode == LONG_STREAM:
-            if r.last:
-                inner += 2 + header_size(&r.head)
-            kv_put_varint(&r.out, TAG_RANGE_STREAM_RESPONSE_RANGE_RESPONSE)
-            kv_put_varint(&r.out, inner)
-        r.left = r.out.n + inner
-        if self.refuse_large(r, r.left):
+        cdef uint64_t inner = read.state.size
+        kv_buf_clear(&read.out)
+        if read.mode == LONG_STREAM:
+            if read.last:
+                inner += 2 + header_size(&read.head)
+            kv_put_varint(&read.out, TAG_RANGE_STREAM_RESPONSE_RANGE_RESPONSE)
+            kv_put_varint(&read.out, inner)
+        read.left = read.out.n + inner
+        if self.refuse_large(read, read.left):
             return True
-        if r.last or r.mode == LONG_CHUNKED:
-            put_header(&r.out, &r.head)
-        calls.begin_long(call_of(&r.ref), r.left)
-        r.state.sizing = False
-        r.state.stop_at = r.state.emitted
-        r.state.stop_hard = True
-        if range_back(&r.state, &r.saved) != REC_OK:
+        if read.last or read.mode == LONG_CHUNKED:
+            put_header(&read.out, &read.head)
+        calls.begin_long(call_of(&read.ref), read.left)
+        read.state.sizing = False
+        read.state.stop_at = read.state.emitted
+        read.state.stop_hard = True
+        if range_back(&read.state, &read.saved) != REC_OK:
             raise MemoryError
         return False
 
@@ -409,53 +411,52 @@ cdef class LongReads:
         """Ends all reads with `code`, even in the middle of a message."""
         cdef deque[LongRead *] todo
         todo.swap(self.reads)
-        for r in todo:
-            self.end(r, code)
+        for read in todo:
+            self.end(read, code)
 
     cdef int cancel(self, uint32_t writer, uint32_t conn, uint32_t generation,
                     uint32_t id) except -1:
         cdef size_t i
-        cdef LongRead *r
+        cdef LongRead *read
         count_work(self.reads.size() // 8)
         for i in range(self.reads.size()):
-            r = self.reads[i]
-            if (r.ref.id == id and r.ref.conn == conn and r.ref.generation == generation
-                    and r.ref.writer == writer):
+            read = self.reads[i]
+            if (read.ref.id == id and read.ref.conn == conn and read.ref.generation == generation
+                    and read.ref.writer == writer):
                 self.reads.erase(self.reads.begin() + i)
-                return self.end(r, CODE_CANCELLED)
+                return self.end(read, CODE_CANCELLED)
         return 0
 
-    cdef int end(self, LongRead *r, int code) except -1:
-        cdef ResponseWriter writer = self.writers.of(&r.ref)
+    cdef int end(self, LongRead *read, int code) except -1:
+        cdef ResponseWriter writer = self.writers.of(&read.ref)
         cdef uint64_t now = meter_now_ns()
-        self.note(r, code, now)
-        if r.mode != LONG_WHOLE:
-            writer.calls.finish_code(call_of(&r.ref), code)
+        self.note(read, code, now)
+        if read.mode != LONG_WHOLE:
+            writer.calls.finish_code(call_of(&read.ref), code)
         elif code == CODE_OK:
-            writer.respond(&r.ref, CODE_OK, STATE_EXECUTED, r.out.p, r.out.n)
+            writer.respond(&read.ref, CODE_OK, STATE_EXECUTED, read.out.p, read.out.n)
         else:
-            writer.refuse(&r.ref, code)
-        if r.is_txn:
-            meter_response(KIND_TXN, code != CODE_OK, now - r.queued_ns, 1)
-        elif r.mode != LONG_WHOLE:
-            meter_long_range(code, now - r.started_ns)
-        return self.drop(r)
+            writer.refuse(&read.ref, code)
+        if read.is_txn:
+            meter_response(KIND_TXN, code != CODE_OK, now - read.queued_ns, 1)
+        elif read.mode != LONG_WHOLE:
+            meter_long_range(code, now - read.started_ns)
+        return self.drop(read)
 
-    cdef int note(self, LongRead *r, int code, uint64_t now_ns) except -1:
+    cdef int note(self, LongRead *read, int code, uint64_t now_ns) except -1:
         """Reports a read that has ended, if it was slow."""
-        if self.writers.slow.wants(&r.ref, now_ns):
-            self.writers.slow.note(
-                &r.ref, KIND_TXN if r.is_txn else KIND_RANGE,
-                kv_slice(r.body.data(), r.body.size()), code, r.sent + r.out.n, r.queued_ns,
-                r.started_ns)
+        if self.writers.slow.wants(&read.ref, now_ns):
+            self.writers.slow.note(&read.ref, KIND_TXN if read.is_txn else KIND_RANGE,
+                                   kv_slice(read.body.data(), read.body.size()), code,
+                                   read.sent + read.out.n, read.queued_ns, read.started_ns)
         return 0
 
-    cdef int drop(self, LongRead *r) except -1:
-        kv_buf_clear(&r.out)
-        self.charge(r)
-        self.writers.accounts.count_in(self.writers.accounts.of(&r.ref), -r.held)
-        if self.large == r:
+    cdef int drop(self, LongRead *read) except -1:
+        kv_buf_clear(&read.out)
+        self.charge(read)
+        self.writers.accounts.count_in(self.writers.accounts.of(&read.ref), -read.held)
+        if self.large == read:
             self.large = NULL
-        self.writers.accounts.count_long(&r.ref, -1)
-        long_free(r)
+        self.writers.accounts.count_long(&read.ref, -1)
+        long_free(read)
         return 0

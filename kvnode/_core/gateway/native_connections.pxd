@@ -38,9 +38,9 @@ cdef cppclass Conn:
     uint32_t long_in_size  # the length of that message
 
 
-cdef inline uint64_t key_of(const Conn *c) noexcept:
+cdef inline uint64_t key_of(const Conn *conn) noexcept:
     """Returns a key that stays unique when the connection's number is reused."""
-    return <uint64_t> c.generation << 32 | c.number
+    return <uint64_t> conn.generation << 32 | conn.number
 
 
 cdef inline int64_t event_cost(uint32_t size) noexcept:
@@ -68,18 +68,18 @@ cdef class NativeConnections(ResponseWriter):
 
     cdef Conn *conn_of(self, zmq_msg *ident, zmq_msg *body) except? NULL
     cdef Conn *find(self, uint32_t number, uint32_t generation) noexcept
-    cdef bint charge(self, Conn *c) noexcept
-    cdef uint8_t *add_response(self, Conn *c, uint32_t id, int code, int state,
+    cdef bint charge(self, Conn *conn) noexcept
+    cdef uint8_t *add_response(self, Conn *conn, uint32_t id, int code, int state,
                                size_t n) except NULL
-    cdef int64_t stream_space(self, Conn *c) noexcept
+    cdef int64_t stream_space(self, Conn *conn) noexcept
     cdef bint send_frame(self, zmq_msg *m, int flags) noexcept
-    cdef bint send_ident(self, Conn *c) noexcept
-    cdef bint send_counted(self, Conn *c, int op, uint32_t count, const uint8_t *p,
+    cdef bint send_ident(self, Conn *conn) noexcept
+    cdef bint send_counted(self, Conn *conn, int op, uint32_t count, const uint8_t *p,
                            size_t n) noexcept
-    cdef bint send_pieces(self, Conn *c) noexcept
-    cdef bint send_responses(self, Conn *c) noexcept
-    cdef bint send_plain(self, Conn *c, int op, bytes body) noexcept
-    cdef int fail(self, Conn *c, int code, bytes text) except -1
-    cdef int drop_with_error(self, Conn *c, int code, bytes text) except -1
-    cdef void drop(self, Conn *c) noexcept
-    cdef void disconnect(self, Conn *c) noexcept
+    cdef bint send_pieces(self, Conn *conn) noexcept
+    cdef bint send_responses(self, Conn *conn) noexcept
+    cdef bint send_plain(self, Conn *conn, int op, bytes body) noexcept
+    cdef int fail(self, Conn *conn, int code, bytes text) except -1
+    cdef int drop_with_error(self, Conn *conn, int code, bytes text) except -1
+    cdef void drop(self, Conn *conn) noexcept
+    cdef void disconnect(self, Conn *conn) noexcept

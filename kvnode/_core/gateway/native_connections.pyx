@@ -70,11 +70,11 @@ cdef void free_data(void *data, void *hint) noexcept nogil:
     free(sent)                   # the data follows it in the same block
 
 
-cdef void free_buffers(Conn *c) noexcept:
-    kv_buf_free(&c.out)
-    kv_buf_free(&c.long_out)
-    kv_buf_free(&c.long_in)
-    c.long_sent = 0
+cdef void free_buffers(Conn *conn) noexcept:
+    kv_buf_free(&conn.out)
+    kv_buf_free(&conn.long_out)
+    kv_buf_free(&conn.long_in)
+    conn.long_sent = 0
 
 
 cdef class NativeConnections(ResponseWriter):
@@ -91,17 +91,17 @@ cdef class NativeConnections(ResponseWriter):
         self.events = []
 
     def __dealloc__(self):
-        cdef Conn *c
-        for c in self.conns:
-            free_buffers(c)
-            del c
+        cdef Conn *conn
+        for conn in self.conns:
+            free_buffers(conn)
+            del conn
 
     cdef Conn *conn_of(self, zmq_msg *ident, zmq_msg *body) except? NULL:
         """Returns the connection of a message, creating it if necessary.
 
         Returns NULL instead of creating one for a client that is gone.
         """
-        cdef Conn *c
+        cdef Conn *conn
         assert self.z.size(ident) == 5
         cdef uint32_t rid = kv_load_u32(<const uint8_t *> self.z.data(ident) + 1)
         if self.by_rid.count(rid):
@@ -111,86 +111,86 @@ cdef class NativeConnections(ResponseWriter):
         if socket is None or socket.ended:
             return NULL
         if self.unused.empty():
-            c = new Conn()
-            c.number = <uint32_t> self.conns.size()
-            self.conns.push_back(c)
+            conn = new Conn()
+            conn.number = <uint32_t> self.conns.size()
+            self.conns.push_back(conn)
             self.socket_of.append(None)
             self.holder_of.append(None)
             self.login_of.append(None)
         else:
-            c = self.unused.back()
+            conn = self.unused.back()
             self.unused.pop_back()
-        c.used = True
-        c.accepted = False
-        c.blocked = False
-        holder = Holder(self.accounts, partial(self.evict, c.number))
-        self.holder_of[c.number] = holder
-        self.socket_of[c.number] = socket
-        c.account = holder.account
-        c.charged = 0
-        c.rid = rid
-        c.generation += 1
-        c.inflight = 0
-        c.responses = 0
-        self.by_rid[rid] = c
-        return c
+        conn.used = True
+        conn.accepted = False
+        conn.blocked = False
+        holder = Holder(self.accounts, partial(self.evict, conn.number))
+        self.holder_of[conn.number] = holder
+        self.socket_of[conn.number] = socket
+        conn.account = holder.account
+        conn.charged = 0
+        conn.rid = rid
+        conn.generation += 1
+        conn.inflight = 0
+        conn.responses = 0
+        self.by_rid[rid] = conn
+        return conn
 
     cdef Conn *find(self, uint32_t number, uint32_t generation) noexcept:
-        cdef Conn *c = self.conns[number]
-        return c if c.used and c.generation == generation else NULL
+        cdef Conn *conn = self.conns[number]
+        return conn if conn.used and conn.generation == generation else NULL
 
     # --- responses ------------------------------------------------------------------------------
 
     cdef bint alive(self, const RequestHandle *ref) noexcept:
         return self.find(ref.conn, ref.generation) != NULL
 
-    cdef bint charge(self, Conn *c) noexcept:
+    cdef bint charge(self, Conn *conn) noexcept:
         """Charges the unsent responses to the account. Returns whether libzmq holds any."""
-        cdef int64_t queued = kv_count(&c.queued, 0)
-        cdef int64_t unsent = <int64_t> (c.out.n + c.long_out.n) + queued
-        self.accounts.count_out(c.account, unsent - c.charged)
-        c.charged = unsent
+        cdef int64_t queued = kv_count(&conn.queued, 0)
+        cdef int64_t unsent = <int64_t> (conn.out.n + conn.long_out.n) + queued
+        self.accounts.count_out(conn.account, unsent - conn.charged)
+        conn.charged = unsent
         return queued > 0
 
-    cdef uint8_t *add_response(self, Conn *c, uint32_t id, int code, int state,
+    cdef uint8_t *add_response(self, Conn *conn, uint32_t id, int code, int state,
                                size_t n) except NULL:
         """Appends a response to the batch and returns where to write its n bytes."""
-        if c.responses == 0:
-            c.out.n = 0
-            kv_buf_grow(&c.out, HEADER_BYTES)    # filled in by send_responses
-        cdef uint8_t *d = kv_buf_grow(&c.out, RESPONSE_BYTES + n)
-        if d == NULL:
+        if conn.responses == 0:
+            conn.out.n = 0
+            kv_buf_grow(&conn.out, HEADER_BYTES)    # filled in by send_responses
+        cdef uint8_t *dst = kv_buf_grow(&conn.out, RESPONSE_BYTES + n)
+        if dst == NULL:
             raise MemoryError
-        write_response(d, id, code, state, n)
-        c.responses += 1
-        if not c.active:
-            c.active = True
-            self.active.push_back(c)
-        return d + RESPONSE_BYTES
+        write_response(dst, id, code, state, n)
+        conn.responses += 1
+        if not conn.active:
+            conn.active = True
+            self.active.push_back(conn)
+        return dst + RESPONSE_BYTES
 
     cdef int respond(self, const RequestHandle *ref, int code, int state, const uint8_t *p,
                      size_t n) except -1:
-        cdef Conn *c = self.find(ref.conn, ref.generation)
-        if c == NULL:
+        cdef Conn *conn = self.find(ref.conn, ref.generation)
+        if conn == NULL:
             return 0
         cdef int bits = RESPONSE_REPEATED if state == STATE_REPEATED else RESPONSE_EXECUTED
         if code != CODE_OK and code != CODE_APPLIED and state != STATE_REFUSED:
             bits |= RESPONSE_FINAL       # the applier has refused it, and stored that outcome
-        cdef uint8_t *d = self.add_response(c, ref.id, code, bits, n)
+        cdef uint8_t *dst = self.add_response(conn, ref.id, code, bits, n)
         if n:
-            memcpy(d, p, n)
-        c.inflight -= ref.size
-        if c.out.n >= CHARGE_BYTES:
-            self.charge(c)
-            if <int64_t> c.out.n > OUT_LIMITS * self.accounts.one_max:
+            memcpy(dst, p, n)
+        conn.inflight -= ref.size
+        if conn.out.n >= CHARGE_BYTES:
+            self.charge(conn)
+            if <int64_t> conn.out.n > OUT_LIMITS * self.accounts.one_max:
                 metrics.CLIENTS_ENDED.add()
-                self.disconnect(c)
+                self.disconnect(conn)
         return 0
 
-    cdef int64_t stream_space(self, Conn *c) noexcept:
+    cdef int64_t stream_space(self, Conn *conn) noexcept:
         """Returns the bytes that the connection's streams may send now. If <= 0, they must wait."""
-        cdef int64_t unsent = c.out.n + c.long_out.n - c.long_sent
-        return STREAMS_BYTES - unsent - kv_count(&c.queued, 0)
+        cdef int64_t unsent = conn.out.n + conn.long_out.n - conn.long_sent
+        return STREAMS_BYTES - unsent - kv_count(&conn.queued, 0)
 
     def respond_to_request(self, uint32_t number, uint32_t generation, uint32_t rid, uint32_t size,
                            int code, bytes body=b"") -> None:
@@ -201,20 +201,20 @@ cdef class NativeConnections(ResponseWriter):
         self.respond(&ref, code, STATE_REFUSED if code else STATE_EXECUTED, body, len(body))
 
     cdef kv_buf *open_response(self, const RequestHandle *ref) except NULL:
-        cdef Conn *c = self.conns[ref.conn]
-        self.add_response(c, ref.id, 0, 0, 0)
-        self.open_at = c.out.n - RESPONSE_BYTES
-        return &c.out
+        cdef Conn *conn = self.conns[ref.conn]
+        self.add_response(conn, ref.id, 0, 0, 0)
+        self.open_at = conn.out.n - RESPONSE_BYTES
+        return &conn.out
 
     cdef int close_response(self, const RequestHandle *ref, int code) except -1:
-        cdef Conn *c = self.conns[ref.conn]
+        cdef Conn *conn = self.conns[ref.conn]
         cdef size_t body_at = self.open_at + RESPONSE_BYTES
         if code:
-            c.out.n = body_at
-        write_response(c.out.p + self.open_at, ref.id, code, 0, c.out.n - body_at)
-        c.inflight -= ref.size
-        if c.out.n >= CHARGE_BYTES:
-            self.charge(c)
+            conn.out.n = body_at
+        write_response(conn.out.p + self.open_at, ref.id, code, 0, conn.out.n - body_at)
+        conn.inflight -= ref.size
+        if conn.out.n >= CHARGE_BYTES:
+            self.charge(conn)
         return 0
 
     cdef int undo_response(self, const RequestHandle *ref) except -1:
@@ -245,78 +245,79 @@ cdef class NativeConnections(ResponseWriter):
             return False
         return True
 
-    cdef bint send_ident(self, Conn *c) noexcept:
+    cdef bint send_ident(self, Conn *conn) noexcept:
         cdef zmq_msg m
         self.sends += 1
         self.z.init_size(&m, 5)
-        cdef uint8_t *d = <uint8_t *> self.z.data(&m)
-        d[0] = 0
-        kv_store_u32(d + 1, c.rid)
+        cdef uint8_t *dst = <uint8_t *> self.z.data(&m)
+        dst[0] = 0
+        kv_store_u32(dst + 1, conn.rid)
         return self.send_frame(&m, ZMQ_SNDMORE_)
 
-    cdef bint send_counted(self, Conn *c, int op, uint32_t count, const uint8_t *p,
+    cdef bint send_counted(self, Conn *conn, int op, uint32_t count, const uint8_t *p,
                            size_t n) noexcept:
         """Sends a header and a copy of n bytes, which count in `queued` while libzmq holds them.
         Returns False if the socket is full or the client is gone."""
         cdef zmq_msg m
         cdef Sent *sent = NULL
-        if kv_count(&c.queued, 0) > QUEUED_MAX:
+        if kv_count(&conn.queued, 0) > QUEUED_MAX:
             return False
-        if not self.send_ident(c):
+        if not self.send_ident(conn):
             if self.z.err() != EAGAIN:
-                self.drop(c)
+                self.drop(conn)
             return False
         if n >= COUNTED_BYTES:
             sent = <Sent *> malloc(sizeof(Sent) + HEADER_BYTES + n)
         if sent != NULL:
-            sent[0] = Sent(&c.queued, HEADER_BYTES + n)
-            kv_count(&c.queued, sent.n)
+            sent[0] = Sent(&conn.queued, HEADER_BYTES + n)
+            kv_count(&conn.queued, sent.n)
             self.z.init_data(&m, sent + 1, sent.n, free_data, sent)
         else:
             self.z.init_size(&m, HEADER_BYTES + n)
         memcpy(write_header(<uint8_t *> self.z.data(&m), op, count), p, n)
-        c.blocked_us = self.now_us
+        conn.blocked_us = self.now_us
         if not self.send_frame(&m, 0):
-            self.drop(c)
-        return c.used
+            self.drop(conn)
+        return conn.used
 
-    cdef bint send_pieces(self, Conn *c) noexcept:
+    cdef bint send_pieces(self, Conn *conn) noexcept:
         """Sends the rest of `long_out`. Returns False if the socket is full or the client gone."""
         cdef size_t n
-        while c.long_sent < c.long_out.n:
-            n = min(c.long_out.n - c.long_sent, <size_t> PIECE_BYTES)
-            if not self.send_counted(c, OP_PIECE, c.long_out.n, c.long_out.p + c.long_sent, n):
+        while conn.long_sent < conn.long_out.n:
+            n = min(conn.long_out.n - conn.long_sent, <size_t> PIECE_BYTES)
+            if not self.send_counted(conn, OP_PIECE, conn.long_out.n,
+                                     conn.long_out.p + conn.long_sent, n):
                 return False
-            c.long_sent += n
-        kv_buf_free(&c.long_out)
-        c.long_sent = 0
+            conn.long_sent += n
+        kv_buf_free(&conn.long_out)
+        conn.long_sent = 0
         return True
 
-    cdef bint send_responses(self, Conn *c) noexcept:
+    cdef bint send_responses(self, Conn *conn) noexcept:
         """Sends the batch. Returns False if the socket is full or the client is gone."""
-        if c.out.err:
-            self.drop(c)
+        if conn.out.err:
+            self.drop(conn)
             return False
-        if c.long_out.n and not self.send_pieces(c):
+        if conn.long_out.n and not self.send_pieces(conn):
             return False
-        if c.responses and c.out.n > PIECE_BYTES:
-            write_header(c.out.p, OP_RESPONSES, c.responses)
-            c.long_out = c.out
-            kv_buf_init(&c.out)
-            c.responses = 0
-            return self.send_pieces(c)
-        if c.responses and not self.send_counted(
-                c, OP_RESPONSES, c.responses, c.out.p + HEADER_BYTES, c.out.n - HEADER_BYTES):
+        if conn.responses and conn.out.n > PIECE_BYTES:
+            write_header(conn.out.p, OP_RESPONSES, conn.responses)
+            conn.long_out = conn.out
+            kv_buf_init(&conn.out)
+            conn.responses = 0
+            return self.send_pieces(conn)
+        if conn.responses and not self.send_counted(conn, OP_RESPONSES, conn.responses, conn.out.p
+                                                    + HEADER_BYTES, conn.out.n - HEADER_BYTES):
             return False
-        kv_buf_trim(&c.out, OUT_KEEP_BYTES)
-        c.responses = 0
+        kv_buf_trim(&conn.out, OUT_KEEP_BYTES)
+        conn.responses = 0
         return True
 
-    cdef bint send_plain(self, Conn *c, int op, bytes body) noexcept:
+    cdef bint send_plain(self, Conn *conn, int op, bytes body) noexcept:
         """Sends a message without items at once. It is lost if the socket is full. Returns False
         if the client is gone."""
         cdef zmq_msg m
-        if not self.send_ident(c):
+        if not self.send_ident(conn):
             return self.z.err() == EAGAIN
         self.z.init_size(&m, HEADER_BYTES + len(body))
         memcpy(write_header(<uint8_t *> self.z.data(&m), op, 0), <char *> body, len(body))
@@ -328,63 +329,64 @@ cdef class NativeConnections(ResponseWriter):
                      login, uint64_t credit, bytes body not None, peer=None) -> None:
         """Accepts a HELLO and sends HELLO_OK with `body`. `credit` limits the connection's
         unanswered requests, in bytes. It acts as `user` until `login`, if it has one, expires."""
-        cdef Conn *c = self.find(number, generation)
-        if c != NULL:
-            c.accepted = True
-            c.session = session
-            c.user = user
+        cdef Conn *conn = self.find(number, generation)
+        if conn != NULL:
+            conn.accepted = True
+            conn.session = session
+            conn.user = user
             self.login_of[number] = login
             self.holder_of[number].author = author_of(peer)
             self.holder_of[number].set_peer(peer)
-            c.credit = credit
-            self.send_plain(c, OP_HELLO_OK, body)
+            conn.credit = credit
+            self.send_plain(conn, OP_HELLO_OK, body)
 
     def reject(self, uint32_t number, uint32_t generation, int code, bytes text) -> None:
         """Closes a connection with an ERROR message."""
-        cdef Conn *c = self.find(number, generation)
-        if c != NULL:
-            self.fail(c, code, text)
+        cdef Conn *conn = self.find(number, generation)
+        if conn != NULL:
+            self.fail(conn, code, text)
 
-    cdef int fail(self, Conn *c, int code, bytes text) except -1:
-        cdef NativeSocket socket = self.socket_of[c.number]
+    cdef int fail(self, Conn *conn, int code, bytes text) except -1:
+        cdef NativeSocket socket = self.socket_of[conn.number]
         # A closed connection's last messages carry a descriptor that may have a new owner. So a
         # fault counts only if the ROUTER still knows the sender.
-        socket.faults += self.drop_with_error(c, code, text)
+        socket.faults += self.drop_with_error(conn, code, text)
         if socket.faults > FAULTS_MAX and not socket.ended:
             metrics.CLIENTS_ENDED.add()
             socket.end()
         return 0
 
-    cdef int drop_with_error(self, Conn *c, int code, bytes text) except -1:
+    cdef int drop_with_error(self, Conn *conn, int code, bytes text) except -1:
         """Returns whether the client was still connected."""
-        cdef bint connected = self.send_plain(c, OP_ERROR, int(code).to_bytes(4, "little") + text)
-        self.drop(c)
+        cdef bint connected = self.send_plain(conn, OP_ERROR,
+                                              int(code).to_bytes(4, "little") + text)
+        self.drop(conn)
         return connected
 
-    cdef void drop(self, Conn *c) noexcept:
+    cdef void drop(self, Conn *conn) noexcept:
         """Forgets a connection. The client can send a new HELLO over the same TCP connection."""
-        if not c.used:
+        if not conn.used:
             return
-        c.used = False
-        self.by_rid.erase(c.rid)
-        self.unused.push_back(c)
-        free_buffers(c)
-        if c.streams:
-            c.streams = 0
-            self.ended.push_back(key_of(c))
-        self.accounts.count_out(c.account, -c.charged)
-        self.holder_of[c.number].close()
-        cdef NativeSocket socket = self.socket_of[c.number]
-        if kv_count(&c.queued, 0) > STREAMS_BYTES and not socket.ended:
+        conn.used = False
+        self.by_rid.erase(conn.rid)
+        self.unused.push_back(conn)
+        free_buffers(conn)
+        if conn.streams:
+            conn.streams = 0
+            self.ended.push_back(key_of(conn))
+        self.accounts.count_out(conn.account, -conn.charged)
+        self.holder_of[conn.number].close()
+        cdef NativeSocket socket = self.socket_of[conn.number]
+        if kv_count(&conn.queued, 0) > STREAMS_BYTES and not socket.ended:
             socket.end()                         # no account is left to charge for these bytes
             if socket.fd >= 0:
                 metrics.CLIENTS_ENDED.add()
 
-    cdef void disconnect(self, Conn *c) noexcept:
+    cdef void disconnect(self, Conn *conn) noexcept:
         """Drops a connection and shuts down its TCP socket, so that libzmq frees its buffers."""
-        if c.used:
-            self.socket_of[c.number].end()
-        self.drop(c)
+        if conn.used:
+            self.socket_of[conn.number].end()
+        self.drop(conn)
 
     def is_open(self, uint32_t number, uint32_t generation) -> bool:
         """Returns whether this connection can still get responses."""

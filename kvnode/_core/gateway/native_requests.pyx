@@ -100,17 +100,17 @@ cdef class NativeRequests:
 
         Call it while no PING is read. They would take the silence for a dead member, and resend.
         """
-        cdef NativeConnections t = self.conns
-        cdef NativeSocket s
+        cdef NativeConnections connections = self.conns
+        cdef NativeSocket sock
         cdef int64_t unread
-        for c in t.conns:
+        for c in connections.conns:
             if c.used and c.accepted:
-                s = t.socket_of[c.number]
-                unread = s.read - s.delivered
+                sock = connections.socket_of[c.number]
+                unread = sock.read - sock.delivered
                 if key_of(c) in self.backlogs:
                     unread += (<Backlog> self.backlogs[key_of(c)]).holder.size
                 if self.should_wait(<int64_t> (c.inflight + c.long_in.n) + unread):
-                    t.send_plain(c, OP_RECEIVING, b"")
+                    connections.send_plain(c, OP_RECEIVING, b"")
 
     def drain(self, uint64_t now_us, int most=4096, int64_t pending_max=INT64_MAX) -> int:
         """Processes up to `most` messages, or a share of the work, and returns their number.
@@ -118,69 +118,69 @@ cdef class NativeRequests:
         Afterwards the requests are in the proposer, the read queue or `conns.take_events()`. A
         client that would have more than `pending_max` unanswered bytes is disconnected instead.
         """
-        cdef NativeConnections t = self.conns
+        cdef NativeConnections connections = self.conns
         cdef zmq_msg ident, body, extra
         cdef int count = 0
         cdef int64_t size, total = 0
         cdef bint more
-        cdef Conn *c
-        t.now_us = now_us
+        cdef Conn *conn
+        connections.now_us = now_us
         if self.backlogs:
             count += 1
             self.serve_backlog(next(iter(self.backlogs)), pending_max)
         cdef uint64_t until = work_done() + QUEUE_WORK
-        t.z.init(&ident)
-        t.z.init(&body)
-        t.z.init(&extra)
+        connections.z.init(&ident)
+        connections.z.init(&body)
+        connections.z.init(&extra)
         while count < most and total < DRAIN_BYTES and work_done() < until:
-            if t.z.recv(&ident, t.sock, ZMQ_DONTWAIT_) < 0:
-                t.sockets.emptied = True
+            if connections.z.recv(&ident, connections.sock, ZMQ_DONTWAIT_) < 0:
+                connections.sockets.emptied = True
                 break
             size = self.next_frame(&body)
-            more = t.z.more(&body)
+            more = connections.z.more(&body)
             while more:                          # the protocol allows only one frame
                 size += self.next_frame(&extra)
-                more = t.z.more(&extra)
+                more = connections.z.more(&extra)
             count += 1
             total += size
-            c = t.conn_of(&ident, &body)
-            if c != NULL and <int64_t> (c.inflight + c.long_in.n) + size > pending_max:
+            conn = connections.conn_of(&ident, &body)
+            if conn != NULL and <int64_t> (conn.inflight + conn.long_in.n) + size > pending_max:
                 metrics.CLIENTS_ENDED.add()
-                t.disconnect(c)
-            elif c != NULL:
+                connections.disconnect(conn)
+            elif conn != NULL:
                 try:
-                    self.on_frames(c, &body, size)
+                    self.on_frames(conn, &body, size)
                 except Exception as error:
                     connection_errors.report(error)
-                    t.disconnect(c)
-        t.z.close(&ident)
-        t.z.close(&body)
-        t.z.close(&extra)
+                    connections.disconnect(conn)
+        connections.z.close(&ident)
+        connections.z.close(&body)
+        connections.z.close(&extra)
         return count
 
     cdef int serve_backlog(self, uint64_t key, int64_t pending_max) except -1:
-        cdef NativeConnections t = self.conns
+        cdef NativeConnections connections = self.conns
         cdef Backlog backlog = self.backlogs.pop(key)
-        cdef Conn *c = t.find(<uint32_t> key, key >> 32)
-        if c == NULL:
+        cdef Conn *conn = connections.find(<uint32_t> key, key >> 32)
+        if conn == NULL:
             return backlog.holder.close()
-        c.seen_us = t.now_us
-        if (<NativeSocket> t.socket_of[c.number]).ended:
-            t.drop(c)
+        conn.seen_us = connections.now_us
+        if (<NativeSocket> connections.socket_of[conn.number]).ended:
+            connections.drop(conn)
         elif backlog.holder.size > pending_max:
             metrics.CLIENTS_ENDED.add()
-            t.disconnect(c)
+            connections.disconnect(conn)
         else:
             try:
-                self.resume(c, backlog)
+                self.resume(conn, backlog)
             except Exception as error:
                 connection_errors.report(error)
-                t.disconnect(c)
+                connections.disconnect(conn)
         if self.backlogs.get(key) is not backlog:
             backlog.holder.close()
         return 0
 
-    cdef int resume(self, Conn *c, Backlog backlog) except -1:
+    cdef int resume(self, Conn *conn, Backlog backlog) except -1:
         """Does a share of a backlog that is not listed, and lists what is left."""
         cdef uint64_t until = work_done() + QUEUE_WORK
         cdef bytes message
@@ -188,30 +188,30 @@ cdef class NativeRequests:
         cdef Holder holder = backlog.holder
         if backlog.items is not None:
             if not self.take_items(
-                    c, &backlog.header, backlog.items, len(backlog.items), &backlog.at):
+                    conn, &backlog.header, backlog.items, len(backlog.items), &backlog.at):
                 holder.add(-len(backlog.items))
                 backlog.items = None
-        while c.used and backlog.items is None and backlog.later and work_done() < until:
+        while conn.used and backlog.items is None and backlog.later and work_done() < until:
             message = backlog.later.popleft()
             holder.add(-MESSAGE_BYTES - len(message))
             count_work(WORK_REQUEST)
-            self.on_message(c, message, len(message))
-            if key_of(c) in self.backlogs:       # this message has a rest too
-                successor = self.backlogs[key_of(c)]
+            self.on_message(conn, message, len(message))
+            if key_of(conn) in self.backlogs:       # this message has a rest too
+                successor = self.backlogs[key_of(conn)]
                 successor.later = backlog.later
                 successor.holder.add(holder.size)
                 return 0
-        if c.used and (backlog.items is not None or backlog.later):
-            self.backlogs[key_of(c)] = backlog
+        if conn.used and (backlog.items is not None or backlog.later):
+            self.backlogs[key_of(conn)] = backlog
         return 0
 
-    cdef int postpone(self, Conn *c, bytes message) except -1:
+    cdef int postpone(self, Conn *conn, bytes message) except -1:
         """Adds a message to the connection's backlog."""
-        cdef Backlog backlog = self.backlogs[key_of(c)]
+        cdef Backlog backlog = self.backlogs[key_of(conn)]
         backlog.later.append(message)
         backlog.holder.add(MESSAGE_BYTES + len(message))
         if backlog.holder.size > 3 * self.conns.accounts.one_max:    # far beyond its credit
-            self.conns.fail(c, CODE_TOO_MANY_REQUESTS, b"credit exceeded")
+            self.conns.fail(conn, CODE_TOO_MANY_REQUESTS, b"credit exceeded")
         return 0
 
     cdef int64_t next_frame(self, zmq_msg *frame) except -1:
@@ -220,161 +220,173 @@ cdef class NativeRequests:
             assert self.conns.z.err() == EINTR   # libzmq delivers only whole messages
         return 2 + self.conns.z.size(frame)
 
-    cdef int on_frames(self, Conn *c, zmq_msg *first, int64_t size) except -1:
+    cdef int on_frames(self, Conn *conn, zmq_msg *first, int64_t size) except -1:
         """Handles a message whose frames have `size` bytes together."""
-        cdef NativeConnections t = self.conns
-        cdef NativeSocket socket = t.socket_of[c.number]
-        c.seen_us = t.now_us
+        cdef NativeConnections connections = self.conns
+        cdef NativeSocket socket = connections.socket_of[conn.number]
+        conn.seen_us = connections.now_us
         socket.on_message(size)
         if socket.ended:
-            t.drop(c)
-        elif not t.z.more(first):
-            self.on_message(c, <const uint8_t *> t.z.data(first), t.z.size(first))
-        elif t.z.size(first) == 0:
+            connections.drop(conn)
+        elif not connections.z.more(first):
+            self.on_message(conn, <const uint8_t *> connections.z.data(first),
+                            connections.z.size(first))
+        elif connections.z.size(first) == 0:
             # A REQ socket discards the ERROR, because the ROUTER can't send an empty frame first.
             connection_errors.log.warning("a native client must use a DEALER socket, not REQ")
-            t.fail(c, CODE_MALFORMED, b"a message must be exactly one frame: use a DEALER socket, "
-                   b"not REQ, and send no empty frame first")
+            connections.fail(conn, CODE_MALFORMED,
+                             b"a message must be exactly one frame: use a DEALER socket, "
+                             b"not REQ, and send no empty frame first")
         else:
-            t.fail(c, CODE_MALFORMED, b"a message must be exactly one frame")
+            connections.fail(conn, CODE_MALFORMED, b"a message must be exactly one frame")
         return 0
 
-    cdef int on_message(self, Conn *c, const uint8_t *p, size_t n) except -1:
-        cdef NativeConnections t = self.conns
-        cdef const Header *h = read_header(p, n)
-        if self.backlogs and key_of(c) in self.backlogs:
-            return self.postpone(c, p[:n])
-        if h == NULL:
-            return t.fail(c, CODE_MALFORMED, b"a message must start with the 32-byte header, "
-                          b"whose first bytes are KVN1")
+    cdef int on_message(self, Conn *conn, const uint8_t *p, size_t n) except -1:
+        cdef NativeConnections connections = self.conns
+        cdef const Header *header = read_header(p, n)
+        if self.backlogs and key_of(conn) in self.backlogs:
+            return self.postpone(conn, p[:n])
+        if header == NULL:
+            return connections.fail(
+                conn, CODE_MALFORMED,
+                b"a message must start with the 32-byte header, " b"whose first bytes are KVN1")
         p += HEADER_BYTES
         n -= HEADER_BYTES
-        if h.opcode == OP_HELLO and n > PIECE_BYTES or h.opcode == OP_PING and n > PING_BYTES:
-            t.fail(c, CODE_MALFORMED, b"a HELLO or PING is too large")
-        elif h.opcode == OP_HELLO and t.accounts.exhausted:
-            t.fail(c, CODE_TOO_MANY_REQUESTS, b"the gateway is out of memory")
-        elif h.opcode == OP_HELLO:
-            t.events.append(("hello", c.number, c.generation, p[:n]))
-        elif not c.accepted:
-            t.fail(c, CODE_MALFORMED, b"the first message must be HELLO")
-        elif h.opcode == OP_REQUESTS:
-            self.on_requests(c, h, p, n)
-        elif h.opcode == OP_PIECE:
-            self.on_piece(c, h.count, p, n)
-        elif h.opcode == OP_PING:
-            if self.should_wait(c.inflight):     # PONGs would make its requests late
-                t.send_plain(c, OP_RECEIVING, b"")
-            elif not c.blocked:                  # a PONG must not overtake responses
-                t.send_plain(c, OP_PONG, p[:n])
-        elif h.opcode == OP_GOODBYE:
-            t.drop(c)
-        elif h.opcode == OP_CANCEL and n < 4 or h.opcode == OP_TAKEN and n < 8:
-            t.fail(c, CODE_MALFORMED, b"message is truncated")
-        elif h.opcode == OP_TAKEN:
-            self.streams.widen(c, kv_load_u32(p), kv_load_u32(p + 4))
-        elif h.opcode == OP_CANCEL:
-            if not self.streams.cancel(c, kv_load_u32(p)):
-                self.proposer.queue.longs.cancel(t.number, c.number, c.generation, kv_load_u32(p))
+        if (header.opcode == OP_HELLO and n > PIECE_BYTES
+                or header.opcode == OP_PING and n > PING_BYTES):
+            connections.fail(conn, CODE_MALFORMED, b"a HELLO or PING is too large")
+        elif header.opcode == OP_HELLO and connections.accounts.exhausted:
+            connections.fail(conn, CODE_TOO_MANY_REQUESTS, b"the gateway is out of memory")
+        elif header.opcode == OP_HELLO:
+            connections.events.append(("hello", conn.number, conn.generation, p[:n]))
+        elif not conn.accepted:
+            connections.fail(conn, CODE_MALFORMED, b"the first message must be HELLO")
+        elif header.opcode == OP_REQUESTS:
+            self.on_requests(conn, header, p, n)
+        elif header.opcode == OP_PIECE:
+            self.on_piece(conn, header.count, p, n)
+        elif header.opcode == OP_PING:
+            if self.should_wait(conn.inflight):     # PONGs would make its requests late
+                connections.send_plain(conn, OP_RECEIVING, b"")
+            elif not conn.blocked:                  # a PONG must not overtake responses
+                connections.send_plain(conn, OP_PONG, p[:n])
+        elif header.opcode == OP_GOODBYE:
+            connections.drop(conn)
+        elif header.opcode == OP_CANCEL and n < 4 or header.opcode == OP_TAKEN and n < 8:
+            connections.fail(conn, CODE_MALFORMED, b"message is truncated")
+        elif header.opcode == OP_TAKEN:
+            self.streams.widen(conn, kv_load_u32(p), kv_load_u32(p + 4))
+        elif header.opcode == OP_CANCEL:
+            if not self.streams.cancel(conn, kv_load_u32(p)):
+                self.proposer.queue.longs.cancel(connections.number, conn.number, conn.generation,
+                                                 kv_load_u32(p))
         else:
-            t.send_plain(c, OP_UNKNOWN, int(h.opcode).to_bytes(4, "little"))
+            connections.send_plain(conn, OP_UNKNOWN, int(header.opcode).to_bytes(4, "little"))
         return 0
 
-    cdef int on_piece(self, Conn *c, uint32_t size, const uint8_t *p, size_t n) except -1:
+    cdef int on_piece(self, Conn *conn, uint32_t size, const uint8_t *p, size_t n) except -1:
         """Collects n more bytes of a message of `size` bytes, and handles it when it is whole."""
-        cdef NativeConnections t = self.conns
-        if c.long_in.n == 0:
-            c.long_in_size = size
-        if size != c.long_in_size or c.long_in.n + n > size or size > c.credit + HEADER_BYTES:
-            return t.fail(c, CODE_MALFORMED, b"the count of a PIECE must be the length of the "
-                          b"whole message, which must fit into the credit")
-        t.accounts.check()                       # a small piece can make the whole buffer move
-        if t.accounts.exhausted and c.long_in.n > SPARED_BYTES:
-            return t.fail(c, CODE_TOO_MANY_REQUESTS, b"the gateway is out of memory")
-        kv_put_bytes(&c.long_in, p, n)
-        if c.long_in.err:
+        cdef NativeConnections connections = self.conns
+        if conn.long_in.n == 0:
+            conn.long_in_size = size
+        if (size != conn.long_in_size or conn.long_in.n + n > size
+                or size > conn.credit + HEADER_BYTES):
+            return connections.fail(conn, CODE_MALFORMED,
+                                    b"the count of a PIECE must be the length of the "
+                                    b"whole message, which must fit into the credit")
+        connections.accounts.check()  # a small piece can make the whole buffer move
+        if connections.accounts.exhausted and conn.long_in.n > SPARED_BYTES:
+            return connections.fail(conn, CODE_TOO_MANY_REQUESTS, b"the gateway is out of memory")
+        kv_put_bytes(&conn.long_in, p, n)
+        if conn.long_in.err:
             raise MemoryError
-        t.holder_of[c.number].add(n)
-        if t.now_us > c.receiving_us + RECEIVING_US:
-            c.receiving_us = t.now_us
-            t.send_plain(c, OP_RECEIVING, b"")
-        if c.long_in.n < size:
+        connections.holder_of[conn.number].add(n)
+        if connections.now_us > conn.receiving_us + RECEIVING_US:
+            conn.receiving_us = connections.now_us
+            connections.send_plain(conn, OP_RECEIVING, b"")
+        if conn.long_in.n < size:
             return 0
-        cdef kv_buf whole = c.long_in            # it must outlive a connection that is dropped
-        kv_buf_init(&c.long_in)
-        t.holder_of[c.number].add(-<int64_t> size)
-        cdef const Header *h = read_header(whole.p, size)
+        cdef kv_buf whole = conn.long_in            # it must outlive a connection that is dropped
+        kv_buf_init(&conn.long_in)
+        connections.holder_of[conn.number].add(-<int64_t> size)
+        cdef const Header *header = read_header(whole.p, size)
         try:
-            if h == NULL or h.opcode != OP_REQUESTS:
-                return t.fail(c, CODE_MALFORMED, b"pieces must add up to a REQUESTS message")
-            return self.on_requests(c, h, whole.p + HEADER_BYTES, size - HEADER_BYTES)
+            if header == NULL or header.opcode != OP_REQUESTS:
+                return connections.fail(conn, CODE_MALFORMED,
+                                        b"pieces must add up to a REQUESTS message")
+            return self.on_requests(conn, header, whole.p + HEADER_BYTES, size - HEADER_BYTES)
         finally:
             kv_buf_free(&whole)
 
-    cdef int on_requests(self, Conn *c, const Header *h, const uint8_t *p, size_t n) except -1:
-        cdef NativeConnections t = self.conns
+    cdef int on_requests(self, Conn *conn, const Header *header, const uint8_t *p,
+                         size_t n) except -1:
+        cdef NativeConnections connections = self.conns
         cdef size_t at = 0
-        cdef Header rest = h[0]
-        if h.session != 0 and h.session != c.session:
-            return t.fail(c, CODE_OUTCOME_UNKNOWN, b"not the session of this connection's HELLO")
-        if not self.take_items(c, &rest, p, n, &at):
+        cdef Header rest = header[0]
+        if header.session != 0 and header.session != conn.session:
+            return connections.fail(conn, CODE_OUTCOME_UNKNOWN,
+                                    b"not the session of this connection's HELLO")
+        if not self.take_items(conn, &rest, p, n, &at):
             return 0
         cdef Backlog backlog = Backlog()
         backlog.header = rest
         backlog.items = p[at:n]
         backlog.later = deque()
-        backlog.holder = Holder(t.accounts, t.socket_of[c.number].end)
+        backlog.holder = Holder(connections.accounts, connections.socket_of[conn.number].end)
         backlog.holder.add(n - at)
-        self.backlogs[key_of(c)] = backlog
+        self.backlogs[key_of(conn)] = backlog
         return 0
 
-    cdef bint take_items(self, Conn *c, Header *h, const uint8_t *p, size_t n,
+    cdef bint take_items(self, Conn *conn, Header *header, const uint8_t *p, size_t n,
                          size_t *position) except -1:
-        """Takes items from *position on. Returns True if h.count more must wait for a turn."""
-        cdef NativeConnections t = self.conns
+        """Takes items from *position on. Returns True if header.count more must wait for a turn."""
+        cdef NativeConnections connections = self.conns
         cdef uint64_t until = work_done() + QUEUE_WORK
         cdef size_t at = position[0]
         cdef uint32_t i
         cdef const Item *item
-        if (login := t.login_of[c.number]) is not None and login.has_expired():
-            c.user = USER_INVALID
-        for i in range(h.count):
+        if (login := connections.login_of[conn.number]) is not None and login.has_expired():
+            conn.user = USER_INVALID
+        for i in range(header.count):
             if work_done() >= until:
-                h.count -= i
+                header.count -= i
                 position[0] = at
                 return True
             if i % CHECK_ITEMS == CHECK_ITEMS - 1:
-                t.accounts.check()
-                if t.accounts.exhausted:
-                    return t.fail(c, CODE_TOO_MANY_REQUESTS, b"the gateway is out of memory")
+                connections.accounts.check()
+                if connections.accounts.exhausted:
+                    return connections.fail(conn, CODE_TOO_MANY_REQUESTS,
+                                            b"the gateway is out of memory")
             if n - at < ITEM_BYTES:
-                return t.fail(c, CODE_MALFORMED, b"item header is truncated")
+                return connections.fail(conn, CODE_MALFORMED, b"item header is truncated")
             item = <const Item *> (p + at)
             at += ITEM_BYTES
             if n - at < item.size:
-                return t.fail(c, CODE_MALFORMED, b"item body is truncated")
-            c.inflight += item.size + ITEM_BYTES
-            if c.inflight > c.credit:
-                return t.fail(c, CODE_TOO_MANY_REQUESTS, b"credit exceeded")
+                return connections.fail(conn, CODE_MALFORMED, b"item body is truncated")
+            conn.inflight += item.size + ITEM_BYTES
+            if conn.inflight > conn.credit:
+                return connections.fail(conn, CODE_TOO_MANY_REQUESTS, b"credit exceeded")
             count_work(WORK_REQUEST + item.size // DECODED_PER_WORK)
-            self.on_item(c, item, Origin(h.session, item.sequence, h.lowest), p + at)
-            if not c.used:
+            self.on_item(conn, item, Origin(header.session, item.sequence, header.lowest), p + at)
+            if not conn.used:
                 return 0                         # it was disconnected at its memory limit
             at += item.size
-        if c.account.in_bytes > t.accounts.one_max // 2 and t.accounts.full(c.account):
+        if (conn.account.in_bytes > connections.accounts.one_max // 2
+                and connections.accounts.full(conn.account)):
             # Too many of its requests are waiting for it to read responses.
             metrics.CLIENTS_ENDED.add()
-            t.disconnect(c)
+            connections.disconnect(conn)
         elif at != n:
-            t.fail(c, CODE_MALFORMED, b"bytes after the last item")
+            connections.fail(conn, CODE_MALFORMED, b"bytes after the last item")
         return 0
 
-    cdef int on_item(self, Conn *c, const Item *item, Origin origin, const uint8_t *p) except -1:
-        cdef RequestHandle ref = self.conns.handle(
-            c.number, c.generation, item.id, item.size + ITEM_BYTES, c.account.number, c.user)
+    cdef int on_item(self, Conn *conn, const Item *item, Origin origin, const uint8_t *p) except -1:
+        cdef RequestHandle ref = self.conns.handle(conn.number, conn.generation, item.id, item.size
+                                                   + ITEM_BYTES, conn.account.number, conn.user)
         ref.arrived_us = self.conns.now_us
         # native_admin makes stricter checks for administration.
         cdef int code = self.proposer.admission.admit(
-            c.user, NEED_KEYS if item.kind < KIND_STATUS else NEED_WATCH)
+            conn.user, NEED_KEYS if item.kind < KIND_STATUS else NEED_WATCH)
         if code:
             return self.conns.refuse(&ref, code)
         if origin.sequence != 0 and (origin.session == 0 or not is_write(item.kind)):
@@ -385,15 +397,16 @@ cdef class NativeRequests:
         if code != CODE_UNKNOWN_KIND:
             return self.conns.refuse(&ref, code) if code else 0
         if item.kind in self.streams.paths:
-            c.inflight -= ref.size               # streams have their own limits and use no credit
-            return self.streams.take(c, item, p)
+            conn.inflight -= ref.size  # streams have their own limits and use no credit
+            return self.streams.take(conn, item, p)
         if item.size > self.max_request:
             return self.conns.refuse(&ref, CODE_REQUEST_TOO_LARGE)
-        if self.conns.accounts.over_limit(c.account):
+        if self.conns.accounts.over_limit(conn.account):
             metrics.CLIENTS_ENDED.add()
-            self.conns.disconnect(c)
+            self.conns.disconnect(conn)
             return 0
-        self.conns.holder_of[c.number].add(event_cost(ref.size))
-        self.conns.events.append(("request", c.number, c.generation, ref.id, ref.size, item.kind,
-                                  p[:item.size], client_of(c.account, c.user), ref.arrived_us))
+        self.conns.holder_of[conn.number].add(event_cost(ref.size))
+        self.conns.events.append(
+            ("request", conn.number, conn.generation, ref.id, ref.size, item.kind, p[:item.size],
+             client_of(conn.account, conn.user), ref.arrived_us))
         return 0

@@ -130,52 +130,52 @@ cdef class NativeSockets:
 
     cpdef int poll(self) except -1:
         """Handles the monitor's events, and ends the connections for which there is no room."""
-        cdef NativeSocket s
+        cdef NativeSocket sock
         surplus = []
         for fd, opened in self.events():
             if opened:
-                s = self.open[fd] = NativeSocket(self, fd)
-                self.silent.add(s)
+                sock = self.open[fd] = NativeSocket(self, fd)
+                self.silent.add(sock)
                 if not self.accounts.can_connect():
-                    surplus.append(s)
-            elif (s := self.open.pop(fd, None)) is not None:
-                s.fd = -1
+                    surplus.append(sock)
+            elif (sock := self.open.pop(fd, None)) is not None:
+                sock.fd = -1
                 self.emptied = False             # its last messages may be unread
-                s.holder.close()
-                self.silent.discard(s)
-        for s in surplus:
-            if s.fd >= 0:
-                s.ended = True
-                kv_tcp_reset(s.fd)
+                sock.holder.close()
+                self.silent.discard(sock)
+        for sock in surplus:
+            if sock.fd >= 0:
+                sock.ended = True
+                kv_tcp_reset(sock.fd)
         return 0
 
     def recount(self) -> None:
         """Charges each client for what libzmq holds. It takes about 1 µs per connection."""
-        cdef NativeSocket s
+        cdef NativeSocket sock
         self.poll()
         self.emptied = False
-        for s in list(self.open.values()):
-            s.recount()
+        for sock in list(self.open.values()):
+            sock.recount()
 
     def end_above(self, int64_t size) -> None:
         """Ends the connections for which libzmq held more than `size` bytes at the last count."""
-        cdef NativeSocket s
-        for s in list(self.open.values()):
-            if s.read - s.delivered > size and not s.ended:
+        cdef NativeSocket sock
+        for sock in list(self.open.values()):
+            if sock.read - sock.delivered > size and not sock.ended:
                 metrics.CLIENTS_ENDED.add()
                 log.warning("a native client was disconnected, because clients have exceeded "
                             "--max-all-clients-bytes")
-                s.end()
+                sock.end()
 
     def check_silent(self) -> None:
         """Enforces the limits of size and time on connections that have got no message yet."""
-        cdef NativeSocket s
+        cdef NativeSocket sock
         self.poll()
-        for s in list(self.silent):
-            s.recount()
-            if not self.emptied or s not in self.silent:
+        for sock in list(self.silent):
+            sock.recount()
+            if not self.emptied or sock not in self.silent:
                 continue
-            age_ms = (meter_now_ns() - s.accepted_ns) // 1000000
+            age_ms = (meter_now_ns() - sock.accepted_ns) // 1000000
             # A HELLO that waits has its own timeout, which ends with an ERROR.
-            if age_ms > (3 * HELLO_MS if s.delivered else HELLO_MS):
-                s.end()
+            if age_ms > (3 * HELLO_MS if sock.delivered else HELLO_MS):
+                sock.end()

@@ -17,9 +17,9 @@ cdef class NativeStreams(ResponseWriter):
     cdef dict waiting          # {connection key: [NativeStream that found the connection full]}
 
     # Handles a request that opens or continues a stream.
-    cdef int take(self, Conn *c, const Item *item, const uint8_t *p) except -1
+    cdef int take(self, Conn *conn, const Item *item, const uint8_t *p) except -1
     # Adds n bytes, which the client has consumed, to a stream's window.
-    cdef int widen(self, Conn *c, uint32_t id, uint32_t n) except -1
+    cdef int widen(self, Conn *conn, uint32_t id, uint32_t n) except -1
     # Returns False if there is no such stream.
-    cdef bint cancel(self, Conn *c, uint32_t id) except -1
-    cdef object find(self, Conn *c, uint32_t id)
+    cdef bint cancel(self, Conn *conn, uint32_t id) except -1
+    cdef object find(self, Conn *conn, uint32_t id)

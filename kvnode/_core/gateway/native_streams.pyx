@@ -40,32 +40,32 @@ cdef class NativeStream(LocalClient):
     cdef int64_t window        # bytes that may still be sent
     cdef bint waiting          # in table.waiting
 
-    cdef int open(self, NativeStreams table, Conn *c, const Item *item) except -1:
+    cdef int open(self, NativeStreams table, Conn *conn, const Item *item) except -1:
         self.table = table
-        self.conn = c
-        self.key = key_of(c)
+        self.conn = conn
+        self.key = key_of(conn)
         self.id = item.id
         self.is_watch = item.kind == KIND_WATCH
         self.bounded = item.window != 0
         self.window = item.window
         table.open.setdefault(self.key, {})[self.id] = self
-        c.streams += 1
-        cdef Stream *s = self.start(table.streams, table.paths[item.kind], c.account)
-        if s != NULL:
-            s.user = c.user
-            s.has_token = True
+        conn.streams += 1
+        cdef Stream *stream = self.start(table.streams, table.paths[item.kind], conn.account)
+        if stream != NULL:
+            stream.user = conn.user
+            stream.has_token = True
             # A watch on a member without a leader would stall, and the client would not notice.
-            s.needs_leader = self.is_watch
-            self.streams.open_call(s)
+            stream.needs_leader = self.is_watch
+            self.streams.open_call(stream)
         return 0
 
-    cdef int drain(self, Stream *s) except -1:
+    cdef int drain(self, Stream *stream) except -1:
         cdef NativeConnections conns = self.table.conns
-        cdef uint8_t *d
+        cdef uint8_t *dst
         cdef size_t n
         if not self.conn.used or key_of(self.conn) != self.key:
             return 0                         # the connection closed; the table's flush cleans up
-        while s.queued:
+        while stream.queued:
             if self.bounded and self.window <= 0 and self.left == 0:
                 return 0                     # the window applies only between messages
             if conns.stream_space(self.conn) <= 0:
@@ -73,24 +73,25 @@ cdef class NativeStream(LocalClient):
                     self.waiting = True
                     self.table.waiting.setdefault(self.key, []).append(self)
                 return 0
-            n = self.next_chunk(s, PART_BYTES)
+            n = self.next_chunk(stream, PART_BYTES)
             if n == 0 and self.left:
                 break
-            d = conns.add_response(self.conn, self.id, 0,
-                                   RESPONSE_MORE | (RESPONSE_PART if self.left else 0), n)
-            self.streams.take_output(s, d, n)
+            dst = conns.add_response(self.conn, self.id, 0,
+                                     RESPONSE_MORE | (RESPONSE_PART if self.left else 0), n)
+            self.streams.take_output(stream, dst, n)
             self.window -= n
             self.asked = False
-        if s.finished:
-            code, detail = code_of(s.status, s.text.p[:s.text.n].decode("utf-8", "replace"))
+        if stream.finished:
+            code, detail = code_of(stream.status,
+                                   stream.text.p[:stream.text.n].decode("utf-8", "replace"))
             self.finish(code, detail.encode())
         return 0
 
     cdef int finish(self, int code, bytes detail) except -1:
         """Sends the last response and removes the stream."""
-        cdef uint8_t *d = self.table.conns.add_response(
+        cdef uint8_t *dst = self.table.conns.add_response(
             self.conn, self.id, code, RESPONSE_EXECUTED, len(detail))
-        memcpy(d, <char *> detail, len(detail))
+        memcpy(dst, <char *> detail, len(detail))
         del self.table.open[self.key][self.id]
         self.conn.streams -= 1
         if self.conn.streams == 0:
@@ -109,60 +110,60 @@ cdef class NativeStreams(ResponseWriter):
         self.open = {}
         self.waiting = {}
 
-    cdef object find(self, Conn *c, uint32_t id):
-        return self.open[key_of(c)].get(id) if c.streams else None
+    cdef object find(self, Conn *conn, uint32_t id):
+        return self.open[key_of(conn)].get(id) if conn.streams else None
 
-    cdef int take(self, Conn *c, const Item *item, const uint8_t *p) except -1:
-        cdef NativeStream r = self.find(c, item.id)
-        cdef bint asks_progress = (r is not None and r.is_watch and item.size == 2
+    cdef int take(self, Conn *conn, const Item *item, const uint8_t *p) except -1:
+        cdef NativeStream stream = self.find(conn, item.id)
+        cdef bint asks_progress = (stream is not None and stream.is_watch and item.size == 2
                                    and p[:2] == PROGRESS_MESSAGE[-2:])
-        if r is None:
-            r = NativeStream()
-            r.open(self, c, item)
-        cdef Stream *s = self.streams.find(r.call)
+        if stream is None:
+            stream = NativeStream()
+            stream.open(self, conn, item)
+        cdef Stream *s = self.streams.find(stream.call)
         if s == NULL:
             return 0                         # its last response is about to be sent
         if asks_progress:                    # invariant 4
-            if r.asked and self.streams.accounts.over_limit(s.account):
+            if stream.asked and self.streams.accounts.over_limit(s.account):
                 return 0
-            r.asked = True
+            stream.asked = True
             return self.streams.feed(s, PROGRESS_MESSAGE, len(PROGRESS_MESSAGE))
-        r.feed(s, p, item.size)
+        stream.feed(s, p, item.size)
         if not s.finished and not s.route.client_streams:
             self.streams.half_close(s)
         return 0
 
-    cdef int widen(self, Conn *c, uint32_t id, uint32_t n) except -1:
-        cdef NativeStream r = self.find(c, id)
-        if r is not None:
-            r.window += n
-            if r.window > 0:
-                r.wake()
+    cdef int widen(self, Conn *conn, uint32_t id, uint32_t n) except -1:
+        cdef NativeStream stream = self.find(conn, id)
+        if stream is not None:
+            stream.window += n
+            if stream.window > 0:
+                stream.wake()
         return 0
 
-    cdef bint cancel(self, Conn *c, uint32_t id) except -1:
-        cdef NativeStream r = self.find(c, id)
-        if r is not None:
-            r.finish(CODE_CANCELLED, b"")
-        return r is not None
+    cdef bint cancel(self, Conn *conn, uint32_t id) except -1:
+        cdef NativeStream stream = self.find(conn, id)
+        if stream is not None:
+            stream.finish(CODE_CANCELLED, b"")
+        return stream is not None
 
     cdef bint flush(self) except? True:
         """Ends the streams of closed connections and resumes those that have space again.
 
         Returns True while any stream waits for space, because libzmq does not report progress.
         """
-        cdef NativeStream r
+        cdef NativeStream stream
         cdef uint64_t key
         for key in self.conns.ended:
             self.waiting.pop(key, None)
-            for r in self.open.pop(key, {}).values():
-                r.release()
+            for stream in self.open.pop(key, {}).values():
+                stream.release()
         self.conns.ended.clear()
         if not self.waiting:
             return False
         for key in list(self.waiting):
             if self.conns.stream_space(self.conns.conns[<uint32_t> key]) > 0:
-                for r in self.waiting.pop(key):
-                    r.waiting = False
-                    r.wake()
+                for stream in self.waiting.pop(key):
+                    stream.waiting = False
+                    stream.wake()
         return True

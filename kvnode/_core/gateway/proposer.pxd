@@ -92,7 +92,7 @@ cdef class Proposer:
                         size_t n, int scans) except -1
     cdef int settle(self, RequestHandle *ref, int code, int state, const uint8_t *p,
                     size_t n) except -1
-    cdef int add_own(self, const RequestHandle *ref, const Request *q) except -1
+    cdef int add_own(self, const RequestHandle *ref, const Request *request) except -1
     cdef int complete_grant(self, const uint8_t **p, size_t *n) except -1
     cdef int64_t new_lease(self) noexcept nogil
     cdef Slot *new_slot(self) except NULL
@@ -101,6 +101,6 @@ cdef class Proposer:
                            uint8_t flags) except 0
     cdef int close_own(self) except -1
     cdef int seal(self) except -1
-    cdef int note_slow(self, Slot *s, uint32_t item, int code, size_t size) except -1
-    cdef int end_slot(self, Slot *s) except -1
+    cdef int note_slow(self, Slot *slot, uint32_t item, int code, size_t size) except -1
+    cdef int end_slot(self, Slot *slot) except -1
     cdef int fail(self, const unsigned char[::1] batch, int code, ResponseWriter writer) except -1

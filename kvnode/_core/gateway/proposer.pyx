@@ -129,14 +129,14 @@ cdef uint64_t memory_for(Proposer proposer, uint32_t user, int kind, kv_slice bo
     return size
 
 
-cdef bint charge_deletes(Proposer proposer, Waiting *w) except -1:
+cdef bint charge_deletes(Proposer proposer, Waiting *waiting) except -1:
     """Adds a write's share of the memory to its scans. Returns False if it must be refused."""
-    cdef kv_slice body = kv_slice(w.body.data(), w.body.size())
-    cdef uint64_t memory = memory_for(proposer, w.ref.user, w.kind, body)
+    cdef kv_slice body = kv_slice(waiting.body.data(), waiting.body.size())
+    cdef uint64_t memory = memory_for(proposer, waiting.ref.user, waiting.kind, body)
     cdef uint64_t memory_max = proposer.delete_bytes_max, scans_max = proposer.scans_max
-    cdef uint64_t scans = w.flags - NEEDS_ESTIMATE
-    w.flags = min(scans + memory * DELETES_PART * scans_max // memory_max, scans_max)
-    return memory <= memory_max or w.kind == KIND_LEASE_REVOKE      # a lease would expire anyway
+    cdef uint64_t scans = waiting.flags - NEEDS_ESTIMATE
+    waiting.flags = min(scans + memory * DELETES_PART * scans_max // memory_max, scans_max)
+    return memory <= memory_max or waiting.kind == KIND_LEASE_REVOKE  # a lease would expire anyway
 
 
 cdef cpp_bool has_waited_longer(Account *a, Account *b) noexcept nogil:
@@ -151,18 +151,18 @@ cdef size_t summary_bytes(const uint8_t *p, size_t n) noexcept nogil:
     return size
 
 
-cdef void count_failed(Slot *s, const Group *g) noexcept nogil:
+cdef void count_failed(Slot *slot, const Group *group) noexcept nogil:
     """Counts the requests of a group as failed, unless that has been done already."""
-    cdef uint64_t took = meter_now_ns() - s.since_ns
+    cdef uint64_t took = meter_now_ns() - slot.since_ns
     cdef uint32_t left
-    cdef Request q
-    cdef kv_rd r
-    if s.since_ns == 0:
+    cdef Request request
+    cdef kv_rd reader
+    if slot.since_ns == 0:
         return
-    env_requests(g, &r, &left)
-    while env_next_request(&r, &left, &q) == ENV_ITEM:
-        meter_response(q.kind, True, took, 1)
-    s.since_ns = 0
+    env_requests(group, &reader, &left)
+    while env_next_request(&reader, &left, &request) == ENV_ITEM:
+        meter_response(request.kind, failed=True, ns=took, times=1)
+    slot.since_ns = 0
 
 
 cdef class Proposer:
@@ -218,19 +218,19 @@ cdef class Proposer:
 
     cdef int take(self, const RequestHandle *ref, int kind, const Origin *origin, const uint8_t *p,
                   size_t n) except -1:
-        cdef RangeReq rr
+        cdef RangeReq request
         cdef int code
         cdef bint batch = kind in (KIND_PUT_BATCH, KIND_TXN_BATCH)
         cdef size_t bytes_max = self.max_batch if batch else self.max_request
         cdef Shape shape = Shape(0, 0, 0, 0)
         cdef bint own = ref.writer == self.own.number
         if kind == KIND_RANGE:
-            code = decode_range(p, n, &rr) or check_range(&rr)
+            code = decode_range(p, n, &request) or check_range(&request)
             if code:
                 return code
-            if self.closed and (self.closed_to_all or not (own or rr.serializable)):
+            if self.closed and (self.closed_to_all or not (own or request.serializable)):
                 return self.closed
-            self.queue.add_read(ref, READ_SERIALIZABLE if rr.serializable else 0, p, n)
+            self.queue.add_read(ref, READ_SERIALIZABLE if request.serializable else 0, p, n)
             return CODE_OK
         if not is_write(kind):
             return CODE_UNKNOWN_KIND
@@ -292,15 +292,15 @@ cdef class Proposer:
             decode_compact(p, n, &compact)
             if compact.physical:
                 self.freed.wrap(&ref, compact.revision)
-        cdef Request q = Request(
+        cdef Request request = Request(
             kind, 0, kv_slice(client.author.data(), client.author.size()), kv_slice(p, n))
         if origin != NULL and origin.sequence != 0:
             at = self.open_group(&ref, 1, origin[0], FLAG_CLIENT_SESSION)
-            env_add_request(&self.batch, at, &q)
+            env_add_request(&self.batch, at, &request)
             if self.batch.n > self.soft_bytes:
                 self.seal()
         else:
-            self.add_own(&ref, &q)
+            self.add_own(&ref, &request)
         return True
 
     def release_waiting(self) -> bool:
@@ -311,7 +311,7 @@ cdef class Proposer:
         cdef MemoryAccounts accounts = self.accounts
         cdef vector[Account *] todo
         cdef vector[RequestHandle] too_large
-        cdef Waiting *w
+        cdef Waiting *waiting
         cdef int _
         cdef bint progressed = False
         cdef uint64_t before, until = work_done() + QUEUE_WORK
@@ -319,32 +319,34 @@ cdef class Proposer:
         self.scans_wait = False
         todo.swap(accounts.backlogged)
         stable_sort(todo.begin(), todo.end(), &has_waited_longer)
-        for a in todo:
+        for account in todo:
             for _ in range(<int> RELEASE_MAX):
-                if a.waiting.empty() or accounts.full(a):
+                if account.waiting.empty() or accounts.full(account):
                     break
                 before = work_done()
-                if before >= until or accounts.used_allowance(a):
+                if before >= until or accounts.used_allowance(account):
                     progressed = True
                     break
-                w = &a.waiting.front()
-                if self.writers.of(&w.ref).alive(&w.ref):
-                    if w.kind == KIND_RANGE:
-                        self.queue.enqueue(&w.ref, w.flags, w.body.data(), w.body.size())
+                waiting = &account.waiting.front()
+                if self.writers.of(&waiting.ref).alive(&waiting.ref):
+                    if waiting.kind == KIND_RANGE:
+                        self.queue.enqueue(&waiting.ref, waiting.flags, waiting.body.data(),
+                                           waiting.body.size())
                     else:
-                        if w.flags & NEEDS_ESTIMATE and not charge_deletes(self, w):
-                            too_large.push_back(w.ref)
-                        elif not self.add_write(w.ref, w.kind, &w.origin, w.body.data(),
-                                                w.body.size(), w.flags):
+                        if waiting.flags & NEEDS_ESTIMATE and not charge_deletes(self, waiting):
+                            too_large.push_back(waiting.ref)
+                        elif not self.add_write(waiting.ref, waiting.kind, &waiting.origin,
+                                                waiting.body.data(), waiting.body.size(),
+                                                waiting.flags):
                             break
-                        accounts.charge_work(a, work_done() - before)
+                        accounts.charge_work(account, work_done() - before)
                     progressed = True
-                count_work(WORK_REQUEST + w.body.size() // BYTES_PER_WORK)
-                accounts.pop_waiting(a)
-            if a.waiting.empty():
-                accounts.unref(a)
+                count_work(WORK_REQUEST + waiting.body.size() // BYTES_PER_WORK)
+                accounts.pop_waiting(account)
+            if account.waiting.empty():
+                accounts.unref(account)
             else:
-                accounts.backlogged.push_back(a)
+                accounts.backlogged.push_back(account)
         for ref in too_large:       # last, because a response may close its client's account
             self.writers.of(&ref).refuse(&ref, CODE_DELETE_TOO_LARGE)
         return progressed
@@ -405,56 +407,56 @@ cdef class Proposer:
             self.slot_mask = mask
         while self.slots[self.slot_next & self.slot_mask].count:
             self.slot_next += 1
-        cdef Slot *s = &self.slots[self.slot_next & self.slot_mask]
-        s.number = self.slot_next
+        cdef Slot *slot = &self.slots[self.slot_next & self.slot_mask]
+        slot.number = self.slot_next
         self.slot_next += 1
         self.slots_used += 1
-        return s
+        return slot
 
     cdef Slot *find_slot(self, uint32_t number) noexcept:
-        cdef Slot *s = &self.slots[number & self.slot_mask]
-        return s if s.count and s.number == number else NULL
+        cdef Slot *slot = &self.slots[number & self.slot_mask]
+        return slot if slot.count and slot.number == number else NULL
 
     cdef size_t open_group(self, const RequestHandle *refs, uint32_t count, Origin origin,
                            uint8_t flags) except 0:
         """Assigns a slot to these requests, writes their group's header and returns its offset."""
-        cdef Slot *s = self.new_slot()
-        cdef Group g
+        cdef Slot *slot = self.new_slot()
+        cdef Group group
         if self.batch_groups == 0:
             self.since_ns = meter_now_ns()
             kv_buf_trim(&self.batch, 1 << 20)
             env_begin_batch(&self.batch, 0, self.format)
         self.batch_groups += 1
-        s.count = count
-        s.proposal = self.proposal_next
-        s.sequence = 0 if flags & FLAG_CLIENT_SESSION else origin.sequence
-        s.since_ns = self.since_ns
-        s.one = refs[0]
+        slot.count = count
+        slot.proposal = self.proposal_next
+        slot.sequence = 0 if flags & FLAG_CLIENT_SESSION else origin.sequence
+        slot.since_ns = self.since_ns
+        slot.one = refs[0]
         if count > 1:
-            s.many = <RequestHandle *> malloc(count * sizeof(RequestHandle))
-            if s.many == NULL:
+            slot.many = <RequestHandle *> malloc(count * sizeof(RequestHandle))
+            if slot.many == NULL:
                 raise MemoryError
-            memcpy(s.many, refs, count * sizeof(RequestHandle))
-        memset(&g, 0, sizeof(Group))
-        g.flags = flags
-        g.session = origin.session
-        g.sequence = origin.sequence
-        g.lowest = origin.lowest
-        g.member = self.member
-        g.incarnation = self.incarnation
-        g.slot = s.number
-        g.user = refs[0].user
+            memcpy(slot.many, refs, count * sizeof(RequestHandle))
+        memset(&group, 0, sizeof(Group))
+        group.flags = flags
+        group.session = origin.session
+        group.sequence = origin.sequence
+        group.lowest = origin.lowest
+        group.member = self.member
+        group.incarnation = self.incarnation
+        group.slot = slot.number
+        group.user = refs[0].user
         if shortage_of(self.counters):
-            g.stored_max = 1             # no room, so deletes store no message; 0 is no limit
+            group.stored_max = 1             # no room, so deletes store no message; 0 is no limit
         elif self.counters is not None:
-            g.stored_max = self.counters.load(COUNTER_STORED_MAX)
-        return env_open_group(&self.batch, &g)
+            group.stored_max = self.counters.load(COUNTER_STORED_MAX)
+        return env_open_group(&self.batch, &group)
 
-    cdef int add_own(self, const RequestHandle *ref, const Request *q) except -1:
+    cdef int add_own(self, const RequestHandle *ref, const Request *request) except -1:
         """Queues a valid request for the gateway's own session."""
         if self.own_refs.size() and self.own_refs.back().user != ref.user:
             self.close_own()
-        env_put_request(&self.own_body, q)
+        env_put_request(&self.own_body, request)
         if self.own_body.err:
             raise MemoryError
         self.own_refs.push_back(ref[0])
@@ -542,9 +544,9 @@ cdef class Proposer:
             return
         cdef const uint8_t *p = &body[0] if body.shape[0] else NULL
         cdef size_t n = body.shape[0]
-        cdef Request q = Request(kind, 0, slice_of(author), kv_slice(p, n))
+        cdef Request request = Request(kind, 0, slice_of(author), kv_slice(p, n))
         self.accounts.start_write(&ref, reads=False)
-        self.add_own(&ref, &q)
+        self.add_own(&ref, &request)
 
     def read(self, uint32_t token, const unsigned char[::1] body not None) -> None:
         """Queues a valid RangeRequest from Python. `own` receives the response under `token`."""
@@ -571,48 +573,48 @@ cdef class Proposer:
 
         Proposals up to the number `last_resent` may be in the log more than once.
         """
-        cdef kv_rd r, rr
-        cdef ResultGroup g
-        cdef Result q
+        cdef kv_rd reader, results
+        cdef ResultGroup group
+        cdef Result result
         cdef uint32_t left, i
         cdef int verdict, code
-        cdef Slot *s
+        cdef Slot *slot
         cdef RequestHandle *refs
         cdef uint64_t now = meter_now_ns()
         if data.shape[0] == 0:
             return
-        kv_rd_init(&r, &data[0], data.shape[0])
+        kv_rd_init(&reader, &data[0], data.shape[0])
         while True:
-            verdict = res_next_group(&r, &g)
+            verdict = res_next_group(&reader, &group)
             if verdict != ENV_ITEM:
                 break
-            s = self.find_slot(g.slot)
-            if s == NULL or g.incarnation != self.incarnation:
+            slot = self.find_slot(group.slot)
+            if slot == NULL or group.incarnation != self.incarnation:
                 continue
-            refs = s.many if s.many != NULL else &s.one
+            refs = slot.many if slot.many != NULL else &slot.one
             i = 0
-            code = g.code
-            if s.sequence and code == CODE_OUTCOME_UNKNOWN:
+            code = group.code
+            if slot.sequence and code == CODE_OUTCOME_UNKNOWN:
                 self.session_ended = True
                 code = CODE_UNAVAILABLE
-            elif g.state == STATE_REFUSED and s.proposal <= last_resent:
+            elif group.state == STATE_REFUSED and slot.proposal <= last_resent:
                 # A refusal tells the client that its attempt executed nothing. But an earlier copy
                 # may have been executed before its outcome was evicted.
                 code = CODE_UNAVAILABLE
-            res_results(&g, &rr, &left)
-            while res_next(&rr, &left, &q) == ENV_ITEM and i < s.count:
-                if s.since_ns and self.writers.slow.wants(&refs[i], now):
-                    self.note_slow(s, i, q.code, q.body.n)
-                self.settle(&refs[i], code if g.state == STATE_REFUSED else q.code, g.state,
-                            q.body.p, q.body.n)
+            res_results(&group, &results, &left)
+            while res_next(&results, &left, &result) == ENV_ITEM and i < slot.count:
+                if slot.since_ns and self.writers.slow.wants(&refs[i], now):
+                    self.note_slow(slot, i, result.code, result.body.n)
+                self.settle(&refs[i], code if group.state == STATE_REFUSED else result.code,
+                            group.state, result.body.p, result.body.n)
                 i += 1
-                if s.since_ns:
-                    meter_response(q.kind, False, now - s.since_ns, 1)
-            while i < s.count:
-                self.settle(&refs[i], code if g.state == STATE_REFUSED else CODE_UNAVAILABLE,
-                            g.state, NULL, 0)
+                if slot.since_ns:
+                    meter_response(result.kind, failed=False, ns=now - slot.since_ns, times=1)
+            while i < slot.count:
+                self.settle(&refs[i], code if group.state == STATE_REFUSED else CODE_UNAVAILABLE,
+                            group.state, NULL, 0)
                 i += 1
-            self.end_slot(s)
+            self.end_slot(slot)
         if verdict < 0:
             raise DecodeError("results are not well-formed")
 
@@ -625,41 +627,42 @@ cdef class Proposer:
             return self.writers.of(ref).respond(ref, CODE_APPLIED, state, p, summary_bytes(p, n))
         return self.writers.of(ref).respond(ref, code, state, p, n)
 
-    cdef int note_slow(self, Slot *s, uint32_t item, int code, size_t size) except -1:
+    cdef int note_slow(self, Slot *slot, uint32_t item, int code, size_t size) except -1:
         """Finds a slow write in its proposal, and reports it. Its response has `size` bytes."""
-        cdef bytes batch = self.batches.get(s.proposal, b"")
-        cdef kv_rd r, requests
+        cdef bytes batch = self.batches.get(slot.proposal, b"")
+        cdef kv_rd reader, requests
         cdef uint32_t _, groups, left
-        cdef Group g
-        cdef Request q
-        kv_rd_init(&r, <const uint8_t *> batch, len(batch))
-        if env_read_head(&r, &groups) != ENV_ITEM:
+        cdef Group group
+        cdef Request request
+        kv_rd_init(&reader, <const uint8_t *> batch, len(batch))
+        if env_read_head(&reader, &groups) != ENV_ITEM:
             return 0
-        while env_next_group(&r, &groups, &g) == ENV_ITEM:
-            if g.slot == s.number:
-                env_requests(&g, &requests, &left)
+        while env_next_group(&reader, &groups, &group) == ENV_ITEM:
+            if group.slot == slot.number:
+                env_requests(&group, &requests, &left)
                 for _ in range(item + 1):
-                    env_next_request(&requests, &left, &q)
-                return self.writers.slow.note(&s.many[item] if s.many != NULL else &s.one, q.kind,
-                                              q.body, code, size, s.since_ns, 0)
+                    env_next_request(&requests, &left, &request)
+                return self.writers.slow.note(&slot.many[item] if slot.many != NULL else &slot.one,
+                                              request.kind, request.body, code, size,
+                                              slot.since_ns, 0)
         return 0
 
-    cdef int end_slot(self, Slot *s) except -1:
+    cdef int end_slot(self, Slot *slot) except -1:
         cdef Proposal *proposal
-        if s.sequence:
-            self.own_open.erase(s.sequence)
-        if self.proposals.count(s.proposal):
-            proposal = &self.proposals[s.proposal]
+        if slot.sequence:
+            self.own_open.erase(slot.sequence)
+        if self.proposals.count(slot.proposal):
+            proposal = &self.proposals[slot.proposal]
             proposal.left -= 1
             if proposal.left == 0:
                 self.open_bytes -= proposal.size
                 self.open_scans -= proposal.scans
-                self.finished.append(s.proposal)
-                self.proposals.erase(s.proposal)
-                del self.batches[s.proposal]
-        free(s.many)
-        s.many = NULL
-        s.count = 0
+                self.finished.append(slot.proposal)
+                self.proposals.erase(slot.proposal)
+                del self.batches[slot.proposal]
+        free(slot.many)
+        slot.many = NULL
+        slot.count = 0
         self.slots_used -= 1
         return 0
 
@@ -679,34 +682,34 @@ cdef class Proposer:
         self.fail(batch, code, None)
 
     cdef int fail(self, const unsigned char[::1] batch, int code, ResponseWriter writer) except -1:
-        cdef kv_rd r
+        cdef kv_rd reader
         cdef uint32_t left, i
-        cdef Group g
-        cdef Slot *s
+        cdef Group group
+        cdef Slot *slot
         cdef RequestHandle *refs
         cdef uint64_t now = meter_now_ns()
-        kv_rd_init(&r, &batch[0], batch.shape[0])
-        if env_read_head(&r, &left) != ENV_ITEM:
+        kv_rd_init(&reader, &batch[0], batch.shape[0])
+        if env_read_head(&reader, &left) != ENV_ITEM:
             raise DecodeError("not a batch")
-        while env_next_group(&r, &left, &g) == ENV_ITEM:
-            s = self.find_slot(g.slot)
-            if s == NULL:
+        while env_next_group(&reader, &left, &group) == ENV_ITEM:
+            slot = self.find_slot(group.slot)
+            if slot == NULL:
                 continue
-            refs = s.many if s.many != NULL else &s.one
+            refs = slot.many if slot.many != NULL else &slot.one
             failed = False
-            for i in range(s.count):
+            for i in range(slot.count):
                 if writer is not None and (
                         self.freed.original_writer(&refs[i]) != <int> writer.number):
                     continue
                 failed = True
-                if s.since_ns and self.writers.slow.wants(&refs[i], now):
-                    self.note_slow(s, i, code, 0)
+                if slot.since_ns and self.writers.slow.wants(&refs[i], now):
+                    self.note_slow(slot, i, code, 0)
                 if writer is None:
                     self.settle(&refs[i], code, STATE_REFUSED, NULL, 0)
                 else:
                     self.writers.of(&refs[i]).refuse(&refs[i], code)
             if failed:
-                count_failed(s, &g)
+                count_failed(slot, &group)
             if writer is None:
-                self.end_slot(s)
+                self.end_slot(slot)
         return 0

@@ -52,8 +52,8 @@ cdef class ReadQueue:
     # Returns the memory held by queued reads.
     cdef size_t bytes(self) noexcept nogil
     cdef int note(self, const ReadItem *item, kv_slice body, int code, size_t size) except -1
-    cdef int refuse_set(self, ReadSet *s, int code) except -1
-    cdef int serve(self, RangeReader reader, ReadSet *s) except -1
+    cdef int refuse_set(self, ReadSet *reads, int code) except -1
+    cdef int serve(self, RangeReader reader, ReadSet *reads) except -1
     cdef int serve_range(self, RangeReader reader, ResponseWriter writer, ReadItem *item,
                          const uint8_t *p) except -1
     cdef int resolve_time(self, RangeReader reader, RangeReq *req, kv_slice *body) except -1

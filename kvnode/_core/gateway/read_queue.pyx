@@ -31,15 +31,15 @@ from kvnode._core.shared.request_meters cimport meter_range, meter_ranges, meter
 from kvnode._core.shared.work cimport DECODED_PER_WORK, QUEUE_WORK, count_work, work_done
 
 
-cdef inline size_t set_bytes(ReadSet *s) noexcept nogil:
-    return s.bodies.n + s.items.size() * sizeof(ReadItem)
+cdef inline size_t set_bytes(ReadSet *reads) noexcept nogil:
+    return reads.bodies.n + reads.items.size() * sizeof(ReadItem)
 
 
-cdef void clear_set(ReadSet *s) noexcept nogil:
-    s.items.clear()
-    if s.items.capacity() * sizeof(ReadItem) > 1 << 20:
-        s.items.shrink_to_fit()
-    kv_buf_trim(&s.bodies, 1 << 20)
+cdef void clear_set(ReadSet *reads) noexcept nogil:
+    reads.items.clear()
+    if reads.items.capacity() * sizeof(ReadItem) > 1 << 20:
+        reads.items.shrink_to_fit()
+    kv_buf_trim(&reads.bodies, 1 << 20)
 
 
 cdef class ReadQueue:
@@ -71,19 +71,19 @@ cdef class ReadQueue:
 
     cdef int add_read(self, const RequestHandle *ref, int flags, const uint8_t *p,
                       size_t n) except -1:
-        cdef Account *a = self.accounts.of(ref)
-        if not a.waiting.empty() or self.accounts.full(a):
+        cdef Account *account = self.accounts.of(ref)
+        if not account.waiting.empty() or self.accounts.full(account):
             return self.accounts.wait(ref, KIND_RANGE, flags, NULL, p, n)
         return self.enqueue(ref, flags, p, n)
 
     cdef int enqueue(self, const RequestHandle *ref, int flags, const uint8_t *p,
                      size_t n) except -1:
-        cdef ReadSet *s = &self.serial if flags & READ_SERIALIZABLE else &self.arriving
-        if s.items.empty():
-            s.since_ns = meter_now_ns()
-        s.items.push_back(ReadItem(ref[0], flags, s.bodies.n, n))
-        kv_put_bytes(&s.bodies, p, n)
-        if s.bodies.err:
+        cdef ReadSet *reads = &self.serial if flags & READ_SERIALIZABLE else &self.arriving
+        if reads.items.empty():
+            reads.since_ns = meter_now_ns()
+        reads.items.push_back(ReadItem(ref[0], flags, reads.bodies.n, n))
+        kv_put_bytes(&reads.bodies, p, n)
+        if reads.bodies.err:
             raise MemoryError
         return 0
 
@@ -141,30 +141,30 @@ cdef class ReadQueue:
         return self.writers.slow.note(&ref, KIND_TXN if item.flags & READ_TXN else KIND_RANGE,
                                       body, code, size, self.longs.queued_ns, self.started_ns)
 
-    cdef int refuse_set(self, ReadSet *s, int code) except -1:
-        self.longs.queued_ns = s.since_ns
+    cdef int refuse_set(self, ReadSet *reads, int code) except -1:
+        self.longs.queued_ns = reads.since_ns
         self.started_ns = meter_now_ns()
-        for item in s.items:
-            self.note(&item, kv_slice(s.bodies.p + item.at, item.n), code, 0)
+        for item in reads.items:
+            self.note(&item, kv_slice(reads.bodies.p + item.at, item.n), code, 0)
             self.writers.of(&item.ref).refuse(&item.ref, code)
-            meter_response(KIND_TXN if item.flags & READ_TXN else KIND_RANGE, True,
-                           meter_now_ns() - s.since_ns, 1)
-        clear_set(s)
+            meter_response(KIND_TXN if item.flags & READ_TXN else KIND_RANGE, failed=True,
+                           ns=meter_now_ns() - reads.since_ns, times=1)
+        clear_set(reads)
         return 0
 
-    cdef int serve(self, RangeReader reader, ReadSet *s) except -1:
+    cdef int serve(self, RangeReader reader, ReadSet *reads) except -1:
         cdef Account *account
         cdef ResponseWriter writer
         cdef const uint8_t *p
         cdef uint64_t before, until = work_done() + QUEUE_WORK
-        if s.items.empty():
+        if reads.items.empty():
             return 0
-        self.longs.queued_ns = s.since_ns
+        self.longs.queued_ns = reads.since_ns
         self.started_ns = meter_now_ns()
         self.admission.use_snapshot(reader)
-        for item in s.items:
+        for item in reads.items:
             writer = self.writers.of(&item.ref)
-            p = s.bodies.p + item.at
+            p = reads.bodies.p + item.at
             if not writer.alive(&item.ref):
                 self.note(&item, kv_slice(p, item.n), CODE_CANCELLED, 0)
                 continue
@@ -181,8 +181,8 @@ cdef class ReadQueue:
                 self.serve_range(reader, writer, &item, p)
             self.accounts.charge_work(account, work_done() - before)
         cdef uint64_t ended = meter_now_ns()
-        meter_ranges(ended - self.started_ns, ended - s.since_ns)
-        clear_set(s)
+        meter_ranges(ended - self.started_ns, ended - reads.since_ns)
+        clear_set(reads)
         return 0
 
     cdef int serve_range(self, RangeReader reader, ResponseWriter writer, ReadItem *item,
@@ -232,28 +232,28 @@ cdef class ReadQueue:
         if code == CODE_OK:
             return self.longs.start_txn(&item.ref, p, item.n, &self.head, reader)
         self.note(item, kv_slice(p, item.n), code, 0)
-        meter_response(KIND_TXN, True, meter_now_ns() - self.longs.queued_ns, 1)
+        meter_response(KIND_TXN, failed=True, ns=meter_now_ns() - self.longs.queued_ns, times=1)
         return self.writers.of(&item.ref).refuse(&item.ref, code)
 
     cdef int serve_short(self, RangeReader reader, ResponseWriter writer, ReadItem *item,
                          const RangeReq *req, kv_slice body) except -1:
         """Answers a Range over several keys, or hands it to `longs` after its first slice."""
-        cdef RangeState st
+        cdef RangeState state
         cdef kv_buf *out = writer.open_response(&item.ref)
         cdef size_t base = out.n
         cdef int phase, rc, code
         self.head.revision = <int64_t> reader.heads.revision
-        code = range_init(&st, req, <int64_t> reader.heads.revision,
+        code = range_init(&state, req, <int64_t> reader.heads.revision,
                           <int64_t> reader.heads.compacted, &self.head, out)
         if code == CODE_OK:
-            phase = st.phase
-            st.items_bytes_max = self.longs.sort_space()
-            rc = read_slice(reader, &st, out)
+            phase = state.phase
+            state.items_bytes_max = self.longs.sort_space()
+            rc = read_slice(reader, &state, out)
             if rc == RANGE_MORE:
-                self.longs.take(&item.ref, body.p, body.n, &st, phase, &self.head, out.p + base,
+                self.longs.take(&item.ref, body.p, body.n, &state, phase, &self.head, out.p + base,
                                 out.n - base)
                 return writer.undo_response(&item.ref)
-            range_free(&st)
+            range_free(&state)
             code = read_code(rc)
         self.note(item, body, code, 0 if code else out.n - base)
         writer.close_response(&item.ref, code)

@@ -26,18 +26,18 @@ def outline(message):
     """
     cdef const unsigned char[::1] data = message
     cdef const unsigned char *start = &data[0]
-    cdef Fields f = fields_of(start, data.shape[0])
+    cdef Fields fields = fields_of(start, data.shape[0])
     cdef size_t counts[NUMBERS]
     cdef kv_slice first[NUMBERS]
     cdef kv_slice last[NUMBERS]
     cdef size_t n, seen = 0
     memset(counts, 0, sizeof(counts))
-    while seen < FIELDS_MAX and next_field(&f):
+    while seen < FIELDS_MAX and next_field(&fields):
         seen += 1
-        n = delimited_number(&f)
+        n = delimited_number(&fields)
         if n < NUMBERS:
-            first[n] = first[n] if counts[n] else f.data
-            last[n] = f.data
+            first[n] = first[n] if counts[n] else fields.data
+            last[n] = fields.data
             counts[n] += 1
     return {n: (counts[n], message[first[n].p - start:][:first[n].n],
                 message[last[n].p - start:][:last[n].n])

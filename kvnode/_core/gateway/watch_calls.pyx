@@ -82,7 +82,7 @@ cdef class WatchCalls(Methods):
         Errors: DiskError, and CorruptionError for the store's metadata. A corrupt record only ends
         the watchers that need it.
         """
-        cdef Stream *s
+        cdef Stream *stream
         cdef int budget = TURN_REQUESTS
         cdef uint32_t number
         self.hub.use(reader, now_us)
@@ -92,10 +92,10 @@ cdef class WatchCalls(Methods):
             if self.admission.on:
                 self.end_forbidden()
         while not self.ready.empty() and budget > 0:
-            s = self.ready.front()
+            stream = self.ready.front()
             self.ready.pop_front()
-            s.ready = False
-            budget = self.serve_inbox(s, budget)
+            stream.ready = False
+            budget = self.serve_inbox(stream, budget)
         cdef bint more = self.hub.run()
         if self.progress_requests:
             for number in list(self.progress_requests):
@@ -113,123 +113,128 @@ cdef class WatchCalls(Methods):
     cdef Stream *find(self, Call call) noexcept:
         if not self.hub.streams.count(call.number):
             return NULL
-        cdef Stream *s = self.hub.streams[call.number]
-        return s if s.call.generation == call.generation else NULL
+        cdef Stream *stream = self.hub.streams[call.number]
+        return stream if stream.call.generation == call.generation else NULL
 
-    cdef int mark_ready(self, Stream *s) except -1:
-        if not s.ready:
-            s.ready = True
-            s.ready_at = self.ready.insert(self.ready.end(), s)
+    cdef int mark_ready(self, Stream *stream) except -1:
+        if not stream.ready:
+            stream.ready = True
+            stream.ready_at = self.ready.insert(self.ready.end(), stream)
         return 0
 
-    cdef int close(self, Stream *s) except -1:
-        if s.ready:
-            self.ready.erase(s.ready_at)
-        self.progress_requests.discard(s.call.number)
-        self.hub.close(s)
+    cdef int close(self, Stream *stream) except -1:
+        if stream.ready:
+            self.ready.erase(stream.ready_at)
+        self.progress_requests.discard(stream.call.number)
+        self.hub.close(stream)
         return 0
 
     # --- upcalls --------------------------------------------------------------------------------
 
     cdef int on_open(self, Call call, int method) except -1:
-        cdef Stream *s = new Stream()
-        s.call = call
-        self.hub.streams[call.number] = s
+        cdef Stream *stream = new Stream()
+        stream.call = call
+        self.hub.streams[call.number] = stream
         return 0
 
     cdef int on_message(self, Call call, int method, const uint8_t *p, size_t n) except -1:
-        cdef Stream *s = self.find(call)
-        cdef WatchReq q
-        if s == NULL:
+        cdef Stream *stream = self.find(call)
+        cdef WatchReq request
+        if stream == NULL:
             return 0
-        if decode_watch(p, n, &q) != CODE_OK:
-            self.close(s)
+        if decode_watch(p, n, &request) != CODE_OK:
+            self.close(stream)
             return self.calls.finish_code(call, CODE_MALFORMED, streaming=True)
-        if s.inbox.n - s.inbox_at + n + 4 > self.inbox_max:
-            self.close(s)
+        if stream.inbox.n - stream.inbox_at + n + 4 > self.inbox_max:
+            self.close(stream)
             return self.calls.finish_code(call, CODE_TOO_MANY_REQUESTS)
-        if s.inbox_at > s.inbox.n // 2:
-            s.inbox.n -= s.inbox_at
-            memmove(s.inbox.p, s.inbox.p + s.inbox_at, s.inbox.n)
-            s.inbox_at = 0
-        kv_put_u32(&s.inbox, <uint32_t> n)
-        kv_put_bytes(&s.inbox, p, n)
-        if s.inbox.err:
+        if stream.inbox_at > stream.inbox.n // 2:
+            stream.inbox.n -= stream.inbox_at
+            memmove(stream.inbox.p, stream.inbox.p + stream.inbox_at, stream.inbox.n)
+            stream.inbox_at = 0
+        kv_put_u32(&stream.inbox, <uint32_t> n)
+        kv_put_bytes(&stream.inbox, p, n)
+        if stream.inbox.err:
             raise MemoryError
         self.calls.charge(call, n + 4)
-        return self.mark_ready(s)
+        return self.mark_ready(stream)
 
     cdef int on_gone(self, Call call, int method) except -1:
-        cdef Stream *s = self.find(call)
-        return self.close(s) if s != NULL else 0
+        cdef Stream *stream = self.find(call)
+        return self.close(stream) if stream != NULL else 0
 
     cdef int on_space(self, Call call, int method) except -1:
-        cdef Stream *s = self.find(call)
-        if s != NULL:
-            self.hub.resume(s)
-            self.mark_ready(s)           # even without requests, its watchers need a turn
+        cdef Stream *stream = self.find(call)
+        if stream != NULL:
+            self.hub.resume(stream)
+            self.mark_ready(stream)           # even without requests, its watchers need a turn
         return 0
 
     # --- requests -------------------------------------------------------------------------------
 
-    cdef int serve_inbox(self, Stream *s, int budget) except -1:
+    cdef int serve_inbox(self, Stream *stream, int budget) except -1:
         """Answers up to `budget` requests while the stream has space. Returns the budget left."""
-        cdef WatchReq q
+        cdef WatchReq request
         cdef uint32_t n
-        while s.inbox_at < s.inbox.n and budget > 0:
-            if self.calls.space(s.call) <= 0:
+        while stream.inbox_at < stream.inbox.n and budget > 0:
+            if self.calls.space(stream.call) <= 0:
                 return budget            # on_space marks it ready again
-            n = kv_load_u32(s.inbox.p + s.inbox_at)
-            decode_watch(s.inbox.p + s.inbox_at + 4, n, &q)
-            self.respond(s, &q)
-            s.inbox_at += 4 + n
-            self.calls.charge(s.call, -<int64_t> (n + 4))
+            n = kv_load_u32(stream.inbox.p + stream.inbox_at)
+            decode_watch(stream.inbox.p + stream.inbox_at + 4, n, &request)
+            self.respond(stream, &request)
+            stream.inbox_at += 4 + n
+            self.calls.charge(stream.call, -<int64_t> (n + 4))
             budget -= 1
-        if s.inbox_at == s.inbox.n:
-            s.inbox_at = 0
-            kv_buf_trim(&s.inbox, 1 << 14)
+        if stream.inbox_at == stream.inbox.n:
+            stream.inbox_at = 0
+            kv_buf_trim(&stream.inbox, 1 << 14)
         else:
-            self.mark_ready(s)
+            self.mark_ready(stream)
         return budget
 
-    cdef int respond(self, Stream *s, WatchReq *q) except -1:
+    cdef int respond(self, Stream *stream, WatchReq *request) except -1:
         cdef WatchHub hub = self.hub
-        if q.kind == WATCH_CREATE:
-            return self.on_create(s, q)
-        if q.kind == WATCH_CANCEL:
-            if hub.cancel(s, q.watch_id):
-                hub.control(s, hub.revision, q.watch_id, created=False, canceled=True, compact_revision=0, reason=b"")
-        elif q.kind == WATCH_PROGRESS:
-            self.progress_requests.add(s.call.number)
+        if request.kind == WATCH_CREATE:
+            return self.on_create(stream, request)
+        if request.kind == WATCH_CANCEL:
+            if hub.cancel(stream, request.watch_id):
+                hub.control(stream, hub.revision, request.watch_id, created=False, canceled=True,
+                            compact_revision=0, reason=b"")
+        elif request.kind == WATCH_PROGRESS:
+            self.progress_requests.add(stream.call.number)
         return 0
 
     cdef int end_forbidden(self) except -1:
         """Cancels the watches whose users have lost permission to read their keys."""
         cdef WatchHub hub = self.hub
-        cdef Watcher *w
+        cdef Watcher *watcher
         cdef int code
         for stream in hub.streams:
             for entry in stream.second.watchers:
-                w = entry.second
-                if w.state == DEAD:
+                watcher = entry.second
+                if watcher.state == DEAD:
                     continue
-                code = self.admission.read(
-                    hub.reader, self.calls.user(w.stream.call), w.node.key, w.node.end)
+                code = self.admission.read(hub.reader, self.calls.user(watcher.stream.call),
+                                           watcher.node.key, watcher.node.end)
                 if code:
-                    hub.kill(w)
-                    hub.control(w.stream, hub.revision, w.id, created=False, canceled=True, compact_revision=0, reason=reason_of(code))
+                    hub.kill(watcher)
+                    hub.control(watcher.stream, hub.revision, watcher.id, created=False,
+                                canceled=True, compact_revision=0, reason=reason_of(code))
         return 0
 
-    cdef int on_create(self, Stream *s, WatchReq *q) except -1:
+    cdef int on_create(self, Stream *stream, WatchReq *request) except -1:
         cdef WatchHub hub = self.hub
         cdef int code
-        if q.key.n == 0:
-            q.key = slice_of(b"\0")
-        if q.start_revision < 0:
+        if request.key.n == 0:
+            request.key = slice_of(b"\0")
+        if request.start_revision < 0:
             error = b"etcdserver: mvcc: required revision has been compacted"
         else:
-            code = self.admission.read(hub.reader, self.calls.user(s.call), q.key, q.range_end)
-            error = reason_of(code) if code else hub.create(s, q)
+            code = self.admission.read(hub.reader, self.calls.user(stream.call), request.key,
+                                       request.range_end)
+            error = reason_of(code) if code else hub.create(stream, request)
         if error is not None:
-            return hub.control(s, hub.revision, id=-1, created=True, canceled=True, compact_revision=0, reason=error)
-        return hub.control(s, hub.revision, q.watch_id, created=True, canceled=False, compact_revision=0, reason=b"")
+            return hub.control(stream, hub.revision, id=-1, created=True, canceled=True,
+                               compact_revision=0, reason=error)
+        return hub.control(stream, hub.revision, request.watch_id, created=True, canceled=False,
+                           compact_revision=0, reason=b"")

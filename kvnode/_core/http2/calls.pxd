@@ -30,7 +30,7 @@ cdef struct Shared:
     uint8_t data[1]
 
 cdef Shared *shared_new(size_t n) except NULL
-cdef void shared_drop(Shared *m) noexcept
+cdef void shared_drop(Shared *shared) noexcept
 cpdef tuple status_of(int code)
 
 

@@ -25,18 +25,18 @@ cpdef tuple status_of(int code):
 
 cdef Shared *shared_new(size_t n) except NULL:
     """Allocates n bytes for the caller to fill. The caller holds the first reference."""
-    cdef Shared *m = <Shared *> malloc(sizeof(Shared) + n)
-    if m == NULL:
+    cdef Shared *shared = <Shared *> malloc(sizeof(Shared) + n)
+    if shared == NULL:
         raise MemoryError
-    m.refs = 1
-    m.n = <uint32_t> n
-    return m
+    shared.refs = 1
+    shared.n = <uint32_t> n
+    return shared
 
 
-cdef void shared_drop(Shared *m) noexcept:
-    m.refs -= 1
-    if m.refs == 0:
-        free(m)
+cdef void shared_drop(Shared *shared) noexcept:
+    shared.refs -= 1
+    if shared.refs == 0:
+        free(shared)
 
 
 cdef class Calls:

@@ -14,9 +14,9 @@ cdef class LocalClient:
     cdef size_t left           # unread bytes of the current response message
 
     cdef Stream *start(self, PythonStreams streams, bytes path, Account *account) except? NULL
-    cdef int feed(self, Stream *s, const uint8_t *p, size_t n) except -1
-    cdef int drain(self, Stream *s) except -1
-    cdef size_t next_chunk(self, Stream *s, size_t most) noexcept
+    cdef int feed(self, Stream *stream, const uint8_t *p, size_t n) except -1
+    cdef int drain(self, Stream *stream) except -1
+    cdef size_t next_chunk(self, Stream *stream, size_t most) noexcept
     cdef int wake(self) except -1
     cdef int release(self) except -1
 
@@ -24,4 +24,4 @@ cdef class LocalClient:
 cdef class PythonStreams(Streams):
     cdef dict local_clients    # by stream number
 
-    cdef int drain_local(self, Stream *s) except -1
+    cdef int drain_local(self, Stream *stream) except -1

@@ -62,8 +62,8 @@ cdef class PythonCall:
     @property
     def metadata(self) -> dict:
         """The client's metadata (see `decode_metadata`). It is empty once the call has ended."""
-        cdef Stream *s = self.method.streams.find(self.call)
-        return decode_metadata(metadata_of(s)) if s != NULL else {}
+        cdef Stream *stream = self.method.streams.find(self.call)
+        return decode_metadata(metadata_of(stream)) if stream != NULL else {}
 
     @property
     def user(self) -> int:
@@ -73,18 +73,19 @@ cdef class PythonCall:
     @property
     def author(self) -> bytes:
         """The author of the client's writes (base/authors), or b"" once the call has ended."""
-        cdef Stream *s = self.method.streams.find(self.call)
-        return s.account.author.data()[:s.account.author.size()] if s != NULL else b""
+        cdef Stream *stream = self.method.streams.find(self.call)
+        return (stream.account.author.data()[:stream.account.author.size()] if stream != NULL
+                else b"")
 
     @property
     def peer(self):
         """The client's address as `getpeername` returns it, or None once the call has ended."""
-        cdef Stream *s = self.method.streams.find(self.call)
-        if s == NULL:
+        cdef Stream *stream = self.method.streams.find(self.call)
+        if stream == NULL:
             return None
-        if s.conn != NULL:
-            return (<object> s.conn).peer
-        client = (<PythonStreams> self.method.streams).local_clients[s.call.number]
+        if stream.conn != NULL:
+            return (<object> stream.conn).peer
+        client = (<PythonStreams> self.method.streams).local_clients[stream.call.number]
         return getattr(client, "peer", None)
 
     def send_window(self) -> int:
@@ -135,39 +136,39 @@ cdef class PythonMethod(Methods):
         self.calls = {}
 
     cdef int on_open(self, Call call, int method) except -1:
-        cdef PythonCall c = PythonCall()
-        c.method = self
-        c.call = call
-        c.path = self.path
-        self.calls[call.number] = c
+        cdef PythonCall python_call = PythonCall()
+        python_call.method = self
+        python_call.call = call
+        python_call.path = self.path
+        self.calls[call.number] = python_call
         self.streams.charge(call, HANDLER_BYTES)
-        return c.run(self.handler, (c,))
+        return python_call.run(self.handler, (python_call,))
 
     cdef int on_message(self, Call call, int method, const uint8_t *p, size_t n) except -1:
-        cdef PythonCall c = self.calls.get(call.number)
-        cdef Stream *s = self.streams.find(call)
-        if c is None or s == NULL:
+        cdef PythonCall python_call = self.calls.get(call.number)
+        cdef Stream *stream = self.streams.find(call)
+        if python_call is None or stream == NULL:
             return 0
-        if not s.route.client_streams:
+        if not stream.route.client_streams:
             self.streams.charge(call, 2 * n)     # the handler keeps the decoded request
         if self.streams.accounts.exhausted:
-            return self.streams.refuse_for_memory(s)
-        return c.run(c.on_message, (p[:n],))
+            return self.streams.refuse_for_memory(stream)
+        return python_call.run(python_call.on_message, (p[:n],))
 
     cdef int on_half_close(self, Call call, int method) except -1:
-        cdef PythonCall c = self.calls.get(call.number)
-        return 0 if c is None else c.run(c.on_half_close)
+        cdef PythonCall python_call = self.calls.get(call.number)
+        return 0 if python_call is None else python_call.run(python_call.on_half_close)
 
     cdef int on_gone(self, Call call, int method) except -1:
-        cdef PythonCall c = self.calls.pop(call.number, None)
-        if c is not None:
-            c.run(c.on_gone)
-            c.end()
+        cdef PythonCall python_call = self.calls.pop(call.number, None)
+        if python_call is not None:
+            python_call.run(python_call.on_gone)
+            python_call.end()
         return 0
 
     cdef int on_space(self, Call call, int method) except -1:
-        cdef PythonCall c = self.calls.get(call.number)
-        return 0 if c is None else c.run(c.on_writable)
+        cdef PythonCall python_call = self.calls.get(call.number)
+        return 0 if python_call is None else python_call.run(python_call.on_writable)
 
 
 cdef class LocalClient:
@@ -175,55 +176,56 @@ cdef class LocalClient:
 
     cdef Stream *start(self, PythonStreams streams, bytes path, Account *account) except? NULL:
         """Returns a new stream to pass to `open_call`, or NULL if the path was refused."""
-        cdef Stream *s = streams.new_stream(account)
+        cdef Stream *stream = streams.new_stream(account)
         account.refs += 1
         self.streams = streams
-        self.call = s.call
-        streams.local_clients[s.call.number] = self
-        s.route = streams.find_route(path)
-        if s.route == NULL:
-            streams.refuse_unknown(s, path)
+        self.call = stream.call
+        streams.local_clients[stream.call.number] = self
+        stream.route = streams.find_route(path)
+        if stream.route == NULL:
+            streams.refuse_unknown(stream, path)
             return NULL
-        return s
+        return stream
 
-    cdef int feed(self, Stream *s, const uint8_t *p, size_t n) except -1:
+    cdef int feed(self, Stream *stream, const uint8_t *p, size_t n) except -1:
         """Sends one request message."""
         cdef uint8_t prefix[PREFIX_BYTES]
-        if self.streams.accounts.over_limit(s.account):
-            return self.streams.refuse_for_memory(s)
+        if self.streams.accounts.over_limit(stream.account):
+            return self.streams.refuse_for_memory(stream)
         write_prefix(prefix, n)
-        self.streams.feed(s, prefix, PREFIX_BYTES)
-        return self.streams.feed(s, p, n)
+        self.streams.feed(stream, prefix, PREFIX_BYTES)
+        return self.streams.feed(stream, p, n)
 
-    cdef int drain(self, Stream *s) except -1:
+    cdef int drain(self, Stream *stream) except -1:
         """Is called by a flush when the stream has new output or has finished."""
         raise NotImplementedError
 
-    cdef size_t next_chunk(self, Stream *s, size_t most) noexcept:
+    cdef size_t next_chunk(self, Stream *stream, size_t most) noexcept:
         """Returns how many bytes of the current message the caller must now `take_output`.
 
         The stream must have output. Afterwards `left` is 0 if the chunk completes its message.
         """
         cdef uint8_t prefix[PREFIX_BYTES]
         if self.left == 0:
-            self.streams.take_output(s, prefix, PREFIX_BYTES)
+            self.streams.take_output(stream, prefix, PREFIX_BYTES)
             self.left = kv_load_be32(prefix + 1)
-        cdef size_t n = min(self.left, s.queued, most)
+        cdef size_t n = min(self.left, stream.queued, most)
         self.left -= n
         return n
 
     cdef int wake(self) except -1:
         """Makes the next flush call `drain`, unless the stream has been released."""
-        cdef Stream *s = self.streams.streams[self.call.number]
-        return self.streams.touch(s) if s.used and s.call.generation == self.call.generation else 0
+        cdef Stream *stream = self.streams.streams[self.call.number]
+        return (self.streams.touch(stream) if stream.used
+                and stream.call.generation == self.call.generation else 0)
 
     cdef int release(self) except -1:
         """Cancels the call if it is still open, and frees its stream."""
-        cdef Stream *s = self.streams.streams[self.call.number]
-        cdef Account *account = s.account
-        self.streams.abandon(s)
+        cdef Stream *stream = self.streams.streams[self.call.number]
+        cdef Account *account = stream.account
+        self.streams.abandon(stream)
         del self.streams.local_clients[self.call.number]
-        self.streams.release(s)
+        self.streams.release(stream)
         self.streams.accounts.unref(account)
         return 0
 
@@ -242,15 +244,15 @@ cdef class LocalCall(LocalClient):
 
     def send(self, bytes message not None) -> None:
         """Sends one request message."""
-        cdef Stream *s = self.streams.find(self.call)
-        if s != NULL:
-            self.feed(s, message, len(message))
+        cdef Stream *stream = self.streams.find(self.call)
+        if stream != NULL:
+            self.feed(stream, message, len(message))
 
     def half_close(self) -> None:
         """Signals that no more request messages follow."""
-        cdef Stream *s = self.streams.find(self.call)
-        if s != NULL:
-            self.streams.half_close(s)
+        cdef Stream *stream = self.streams.find(self.call)
+        if stream != NULL:
+            self.streams.half_close(stream)
 
     def cancel(self) -> None:
         """Cancels the call. Neither on_message nor on_end is called again."""
@@ -280,15 +282,16 @@ cdef class LocalCall(LocalClient):
         self.chunks = []
         return LocalClient.release(self)
 
-    cdef int drain(self, Stream *s) except -1:
+    cdef int drain(self, Stream *stream) except -1:
         cdef bytes chunk
         self.draining = True
-        while s.queued and not self.done and not self.paused:
-            chunk = PyBytes_FromStringAndSize(NULL, self.next_chunk(s, s.queued))
-            self.streams.take_output(s, chunk, len(chunk))
+        while stream.queued and not self.done and not self.paused:
+            chunk = PyBytes_FromStringAndSize(NULL, self.next_chunk(stream, stream.queued))
+            self.streams.take_output(stream, chunk, len(chunk))
             self.chunks.append(chunk)
             self.holder.add(len(chunk))
-            if not s.route.server_streams and self.left > <size_t> self.streams.accounts.one_max:
+            if (not stream.route.server_streams
+                    and self.left > <size_t> self.streams.accounts.one_max):
                 # Python would decode it in one turn, into several times its size.
                 self.cancel()
                 self.run(self.on_end, GRPC_RESOURCE_EXHAUSTED, "the response is larger than "
@@ -297,10 +300,10 @@ cdef class LocalCall(LocalClient):
                 message, self.chunks = b"".join(self.chunks), []
                 self.holder.add(-len(message))
                 self.run(self.on_message, message)
-        if s.finished and not self.done and not self.paused:
+        if stream.finished and not self.done and not self.paused:
             self.done = True
-            self.run(self.on_end, GRPC_INTERNAL if s.truncated else s.status,
-                     s.text.p[:s.text.n].decode("utf-8", "replace"))
+            self.run(self.on_end, GRPC_INTERNAL if stream.truncated else stream.status,
+                     stream.text.p[:stream.text.n].decode("utf-8", "replace"))
         self.draining = False
         return self.release() if self.done else 0
 
@@ -331,24 +334,24 @@ cdef class PythonStreams(Streams):
         `peer` and `author` are those of the client for which the call is made.
         Flushes call `on_message(bytes)` for each response and finally `on_end(status, text)`.
         """
-        cdef LocalCall c = LocalCall()
-        c.on_message = on_message
-        c.on_end = on_end
-        c.chunks = []
-        c.peer = peer
-        c.holder = Holder(self.accounts, c.evict)
-        c.holder.author = author
-        c.holder.set_peer(peer)
-        cdef Stream *s = c.start(self, path.encode(), c.holder.account)
-        if s != NULL:
-            s.user = user
+        cdef LocalCall call = LocalCall()
+        call.on_message = on_message
+        call.on_end = on_end
+        call.chunks = []
+        call.peer = peer
+        call.holder = Holder(self.accounts, call.evict)
+        call.holder.author = author
+        call.holder.set_peer(peer)
+        cdef Stream *stream = call.start(self, path.encode(), call.holder.account)
+        if stream != NULL:
+            stream.user = user
             for name, value in (metadata or {}).items():
                 key = name.lower().encode()
                 encoded = (binascii.b2a_base64(value, newline=False) if isinstance(value, bytes)
                            else str(value).encode("latin-1", "replace"))
-                self.on_metadata(s, slice_of(key), slice_of(encoded))
-            self.open_call(s)
-        return c
+                self.on_metadata(stream, slice_of(key), slice_of(encoded))
+            self.open_call(stream)
+        return call
 
-    cdef int drain_local(self, Stream *s) except -1:
-        return (<LocalClient> self.local_clients[s.call.number]).drain(s)
+    cdef int drain_local(self, Stream *stream) except -1:
+        return (<LocalClient> self.local_clients[stream.call.number]).drain(stream)

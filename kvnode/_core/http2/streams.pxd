@@ -85,18 +85,18 @@ cdef cppclass Stream(CallState):
     Stream **link              # the pointer to it in that list
 
 
-cdef inline bint is_open(const Stream *s) noexcept:
-    return s.used and not s.finished and not s.reset
+cdef inline bint is_open(const Stream *stream) noexcept:
+    return stream.used and not stream.finished and not stream.reset
 
 
 cdef inline bint equals(kv_slice text, const char *literal) noexcept:
     return text.n == strlen(literal) and memcmp(text.p, literal, text.n) == 0
 
 
-cdef int64_t missing_input(const Stream *s) noexcept
-cdef int write_prefix(uint8_t *d, uint64_t n) except -1
-cdef void add_metadata(Stream *s, kv_slice name, kv_slice value) noexcept
-cdef list metadata_of(Stream *s)
+cdef int64_t missing_input(const Stream *stream) noexcept
+cdef int write_prefix(uint8_t *dst, uint64_t n) except -1
+cdef void add_metadata(Stream *stream, kv_slice name, kv_slice value) noexcept
+cdef list metadata_of(Stream *stream)
 
 
 cdef class Streams(Calls):
@@ -130,38 +130,38 @@ cdef class Streams(Calls):
     cdef inline Stream *find(self, Call call) noexcept:
         if call.number >= self.streams.size():
             return NULL
-        cdef Stream *s = self.streams[call.number]
-        return s if s.call.generation == call.generation and is_open(s) else NULL
+        cdef Stream *stream = self.streams[call.number]
+        return stream if stream.call.generation == call.generation and is_open(stream) else NULL
 
     cdef uint64_t now(self) noexcept
-    cdef Route *add_route(self, Route *r, str path, Methods methods) except NULL
+    cdef Route *add_route(self, Route *route, str path, Methods methods) except NULL
     cdef Route *find_route(self, bytes path) except? NULL
     cdef Stream *new_stream(self, Account *account) except NULL
-    cdef void release(self, Stream *s) noexcept
-    cdef int touch(self, Stream *s) except -1
+    cdef void release(self, Stream *stream) noexcept
+    cdef int touch(self, Stream *stream) except -1
     cdef int request_flush(self) except -1
     # Input.
-    cdef void on_metadata(self, Stream *s, kv_slice name, kv_slice value) noexcept
-    cdef int open_call(self, Stream *s) except -1
-    cdef int feed(self, Stream *s, const uint8_t *p, size_t n) except -1
-    cdef int buffer_input(self, Stream *s, const uint8_t *p, size_t n) except -1
-    cdef bint check_size(self, Stream *s, uint64_t size) except -1
-    cdef int half_close(self, Stream *s) except -1
-    cdef int deliver_input(self, Stream *s) except -1
-    cdef void drop_input(self, Stream *s) noexcept
-    cdef int deliver(self, Stream *s, const uint8_t *p, size_t n) except -1
-    cdef int hand_over(self, Stream *s, const uint8_t *p, size_t n) except -1
-    cdef int park(self, Stream *s, bytes message) except -1
+    cdef void on_metadata(self, Stream *stream, kv_slice name, kv_slice value) noexcept
+    cdef int open_call(self, Stream *stream) except -1
+    cdef int feed(self, Stream *stream, const uint8_t *p, size_t n) except -1
+    cdef int buffer_input(self, Stream *stream, const uint8_t *p, size_t n) except -1
+    cdef bint check_size(self, Stream *stream, uint64_t size) except -1
+    cdef int half_close(self, Stream *stream) except -1
+    cdef int deliver_input(self, Stream *stream) except -1
+    cdef void drop_input(self, Stream *stream) noexcept
+    cdef int deliver(self, Stream *stream, const uint8_t *p, size_t n) except -1
+    cdef int hand_over(self, Stream *stream, const uint8_t *p, size_t n) except -1
+    cdef int park(self, Stream *stream, bytes message) except -1
     # Output.
-    cdef int queue_own(self, Stream *s, size_t n) except -1
-    cdef void take_output(self, Stream *s, uint8_t *to, size_t n) noexcept
-    cdef void unblock(self, Stream *s, size_t queued_max) noexcept
+    cdef int queue_own(self, Stream *stream, size_t n) except -1
+    cdef void take_output(self, Stream *stream, uint8_t *to, size_t n) noexcept
+    cdef void unblock(self, Stream *stream, size_t queued_max) noexcept
     cdef bint notify_space(self) except -1
     # The end of a call.
-    cdef int abandon(self, Stream *s) except -1
-    cdef int refuse(self, Stream *s, int status, bytes text) except -1
-    cdef int refuse_for_memory(self, Stream *s) except -1
-    cdef int refuse_unknown(self, Stream *s, bytes path) except -1
-    cdef int end_call(self, Stream *s, int status, bytes text) except -1
-    cdef int count_end(self, Stream *s, int status) except -1
+    cdef int abandon(self, Stream *stream) except -1
+    cdef int refuse(self, Stream *stream, int status, bytes text) except -1
+    cdef int refuse_for_memory(self, Stream *stream) except -1
+    cdef int refuse_unknown(self, Stream *stream, bytes path) except -1
+    cdef int end_call(self, Stream *stream, int status, bytes text) except -1
+    cdef int count_end(self, Stream *stream, int status) except -1
     cdef int expire(self, uint64_t now_us) except -1

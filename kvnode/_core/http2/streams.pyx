@@ -65,73 +65,74 @@ cdef inline uint64_t framed_size(const uint8_t *p, size_t n) noexcept:
     return PREFIX_BYTES + (<uint64_t> kv_load_be32(p + 1) if n >= PREFIX_BYTES else 0)
 
 
-cdef int64_t missing_input(const Stream *s) noexcept:
+cdef int64_t missing_input(const Stream *stream) noexcept:
     """Returns the bytes that the current message or body still lacks, or 0 if that is unknown."""
-    if s.route.raw:
-        return max(s.body_end - s.received, 0)
-    return framed_size(s.input.p, s.input.n) - s.input.n if s.input.n >= PREFIX_BYTES else 0
+    if stream.route.raw:
+        return max(stream.body_end - stream.received, 0)
+    return (framed_size(stream.input.p, stream.input.n) - stream.input.n
+            if stream.input.n >= PREFIX_BYTES else 0)
 
 
-cdef int write_prefix(uint8_t *d, uint64_t n) except -1:
+cdef int write_prefix(uint8_t *dst, uint64_t n) except -1:
     if n >> 32:
         raise OverflowError("a gRPC message must be smaller than 4 GiB")
-    d[0] = 0
-    kv_store_be32(d + 1, <uint32_t> n)
+    dst[0] = 0
+    kv_store_be32(dst + 1, <uint32_t> n)
     return 0
 
 
-cdef inline int frame_response(Stream *s, uint8_t *d, uint64_t n) except -1:
+cdef inline int frame_response(Stream *stream, uint8_t *dst, uint64_t n) except -1:
     """Writes the prefix of a response message of n bytes, and counts the message."""
-    MESSAGES_SENT.add(1, s.route.series)
+    MESSAGES_SENT.add(1, stream.route.series)
     GRPC_SENT_BYTES.add(n)
-    return write_prefix(d, n)
+    return write_prefix(dst, n)
 
 
-cdef uint8_t *reserve_output(Stream *s, size_t n) except NULL:
+cdef uint8_t *reserve_output(Stream *stream, size_t n) except NULL:
     """Appends n > 0 bytes to `out` for the caller to fill, reusing the space of sent bytes."""
-    if s.out_at and s.out_at >= s.out.n // 2:
-        s.out.n -= s.out_at
-        memmove(s.out.p, s.out.p + s.out_at, s.out.n)
-        s.out_at = 0
-    cdef uint8_t *d = kv_buf_grow(&s.out, n)
-    if d == NULL:
+    if stream.out_at and stream.out_at >= stream.out.n // 2:
+        stream.out.n -= stream.out_at
+        memmove(stream.out.p, stream.out.p + stream.out_at, stream.out.n)
+        stream.out_at = 0
+    cdef uint8_t *dst = kv_buf_grow(&stream.out, n)
+    if dst == NULL:
         raise MemoryError
-    return d
+    return dst
 
 
-cdef void clear_buffers(Stream *s, size_t keep) noexcept:
+cdef void clear_buffers(Stream *stream, size_t keep) noexcept:
     """Empties a stream's buffers and frees those larger than `keep` bytes."""
-    for segment in s.segments:
+    for segment in stream.segments:
         if segment.shared != NULL and segment.n:
             shared_drop(segment.shared)
-    s.segments.clear()
-    if s.segments.capacity() * sizeof(Segment) > keep:
-        s.segments.shrink_to_fit()
-    kv_buf_trim(&s.input, keep)
-    kv_buf_trim(&s.metadata, keep)
-    kv_buf_trim(&s.out, keep)
-    kv_buf_trim(&s.text, keep)
+    stream.segments.clear()
+    if stream.segments.capacity() * sizeof(Segment) > keep:
+        stream.segments.shrink_to_fit()
+    kv_buf_trim(&stream.input, keep)
+    kv_buf_trim(&stream.metadata, keep)
+    kv_buf_trim(&stream.out, keep)
+    kv_buf_trim(&stream.text, keep)
 
 
 cdef inline bint is_token(kv_slice name) noexcept:
     return equals(name, b"token") or equals(name, b"authorization")
 
 
-cdef void add_metadata(Stream *s, kv_slice name, kv_slice value) noexcept:
-    kv_put_u32(&s.metadata, <uint32_t> name.n)
-    kv_put_u32(&s.metadata, <uint32_t> value.n)
-    kv_put_bytes(&s.metadata, name.p, name.n)
-    kv_put_bytes(&s.metadata, value.p, value.n)
+cdef void add_metadata(Stream *stream, kv_slice name, kv_slice value) noexcept:
+    kv_put_u32(&stream.metadata, <uint32_t> name.n)
+    kv_put_u32(&stream.metadata, <uint32_t> value.n)
+    kv_put_bytes(&stream.metadata, name.p, name.n)
+    kv_put_bytes(&stream.metadata, value.p, value.n)
 
 
-cdef list metadata_of(Stream *s):
+cdef list metadata_of(Stream *stream):
     """Returns the stored metadata as (name, value) pairs of bytes."""
-    cdef const uint8_t *p = s.metadata.p
+    cdef const uint8_t *p = stream.metadata.p
     cdef uint32_t n, m
-    if s.metadata.err:
+    if stream.metadata.err:
         raise MemoryError
     pairs = []
-    while p < s.metadata.p + s.metadata.n:
+    while p < stream.metadata.p + stream.metadata.n:
         n = kv_load_u32(p)
         m = kv_load_u32(p + 4)
         pairs.append((p[8:8 + n], p[8 + n:8 + n + m]))
@@ -154,10 +155,10 @@ cdef class Streams(Calls):
         self.slow_calls = []
 
     def __dealloc__(self):
-        cdef Stream *s
-        for s in self.streams:
-            clear_buffers(s, 0)
-            del s
+        cdef Stream *stream
+        for stream in self.streams:
+            clear_buffers(stream, 0)
+            del stream
         kv_buf_free(&self.discarded)
 
     cdef uint64_t now(self) noexcept:
@@ -172,25 +173,25 @@ cdef class Streams(Calls):
     def route(self, bytes path not None, Methods methods not None, int number,
               bint client_streams=False, bint server_streams=False, bint metadata=False) -> None:
         """Routes the calls of `path` ("/package.Service/Method") to `methods`."""
-        cdef Route *r = self.add_route(self.find_route(path), path.decode(), methods)
+        cdef Route *route = self.add_route(self.find_route(path), path.decode(), methods)
         self.route_indexes.setdefault(path, self.routes.size() - 1)
-        r.method = number
-        r.client_streams = client_streams
-        r.server_streams = server_streams
-        r.wants_metadata = metadata
-        r.always_open = False
-        r.need = NEEDS.get(path.decode(), Need.ROOT)
+        route.method = number
+        route.client_streams = client_streams
+        route.server_streams = server_streams
+        route.wants_metadata = metadata
+        route.always_open = False
+        route.need = NEEDS.get(path.decode(), Need.ROOT)
 
-    cdef Route *add_route(self, Route *r, str path, Methods methods) except NULL:
-        """Points `r`, or a new zeroed route if it is NULL, at `methods`."""
-        if r == NULL:
+    cdef Route *add_route(self, Route *route, str path, Methods methods) except NULL:
+        """Points `route`, or a new zeroed route if it is NULL, at `methods`."""
+        if route == NULL:
             self.routes.resize(self.routes.size() + 1)
-            r = &self.routes.back()
+            route = &self.routes.back()
         self.referenced += [path, methods]
-        r.path = <void *> path
-        r.methods = <void *> methods
-        r.series = metrics.RPC_SERIES.get(path, metrics.NO_RPC)
-        return r
+        route.path = <void *> path
+        route.methods = <void *> methods
+        route.series = metrics.RPC_SERIES.get(path, metrics.NO_RPC)
+        return route
 
     cdef Route *find_route(self, bytes path) except? NULL:
         index = self.route_indexes.get(path)
@@ -202,14 +203,14 @@ cdef class Streams(Calls):
         Without one, new calls that require a leader are refused. With `end_streams`, so are the
         open streaming calls that require one.
         """
-        cdef Stream *s
+        cdef Stream *stream
         self.leader = has
         if not has and end_streams:
             for i in range(self.streams.size()):     # an upcall may add streams
-                s = self.streams[i]
-                if s.opened and s.needs_leader and (
-                        s.route.client_streams or s.route.server_streams):
-                    self.refuse(s, GRPC_UNAVAILABLE, b"etcdserver: no leader")
+                stream = self.streams[i]
+                if stream.opened and stream.needs_leader and (
+                        stream.route.client_streams or stream.route.server_streams):
+                    self.refuse(stream, GRPC_UNAVAILABLE, b"etcdserver: no leader")
 
     def keep_open(self, paths) -> None:
         """Exempts these paths from `close_calls`."""
@@ -229,11 +230,11 @@ cdef class Streams(Calls):
 
     def end_streams(self, int status, str text not None) -> None:
         """Ends the client-streaming calls, such as watches, which never end by themselves."""
-        cdef Stream *s
+        cdef Stream *stream
         for i in range(self.streams.size()):     # an upcall may add streams
-            s = self.streams[i]
-            if s.opened and s.route.client_streams and not s.route.raw:
-                self.refuse(s, status, text.encode())
+            stream = self.streams[i]
+            if stream.opened and stream.route.client_streams and not stream.route.raw:
+                self.refuse(stream, status, text.encode())
 
     # --- the table ------------------------------------------------------------------------------
 
@@ -243,45 +244,45 @@ cdef class Streams(Calls):
         return self.streams.size() - self.unused.size()
 
     cdef Stream *new_stream(self, Account *account) except NULL:
-        cdef Stream *s
+        cdef Stream *stream
         if self.unused.empty():
-            s = new Stream()
-            s.call.number = <uint32_t> self.streams.size()
+            stream = new Stream()
+            stream.call.number = <uint32_t> self.streams.size()
             self.deadlines_us.push_back(UINT64_MAX)
-            self.streams.push_back(s)
+            self.streams.push_back(stream)
         else:
-            s = self.unused.back()
+            stream = self.unused.back()
             self.unused.pop_back()
-        s.used = True
-        s.call.generation += 1
-        s.http_status = b"200"
-        s.started_us = self.now()
-        s.account = account
-        self.charge(s.call, STREAM_BYTES)
-        return s
+        stream.used = True
+        stream.call.generation += 1
+        stream.http_status = b"200"
+        stream.started_us = self.now()
+        stream.account = account
+        self.charge(stream.call, STREAM_BYTES)
+        return stream
 
-    cdef void release(self, Stream *s) noexcept:
+    cdef void release(self, Stream *stream) noexcept:
         """Refunds the stream's memory to its account and makes it available for reuse."""
-        if not s.used:
+        if not stream.used:
             return
-        for segment in s.segments:
+        for segment in stream.segments:
             if segment.shared != NULL:
-                self.accounts.count_shared(s.account, -<int64_t> segment.n)
+                self.accounts.count_shared(stream.account, -<int64_t> segment.n)
             else:
-                self.accounts.count_out(s.account, -<int64_t> segment.n)
-        self.accounts.count_in(s.account, -s.charged - <int64_t> s.input.n)
-        if s.parked:
-            del self.parked[s.call.number, s.call.generation]
-        clear_buffers(s, KEEP_BYTES if self.unused.size() < KEEP_STREAMS else 0)
-        memset(<CallState *> s, 0, sizeof(CallState))
-        self.deadlines_us[s.call.number] = UINT64_MAX
-        self.unused.push_back(s)
+                self.accounts.count_out(stream.account, -<int64_t> segment.n)
+        self.accounts.count_in(stream.account, -stream.charged - <int64_t> stream.input.n)
+        if stream.parked:
+            del self.parked[stream.call.number, stream.call.generation]
+        clear_buffers(stream, KEEP_BYTES if self.unused.size() < KEEP_STREAMS else 0)
+        memset(<CallState *> stream, 0, sizeof(CallState))
+        self.deadlines_us[stream.call.number] = UINT64_MAX
+        self.unused.push_back(stream)
 
-    cdef int touch(self, Stream *s) except -1:
+    cdef int touch(self, Stream *stream) except -1:
         """Schedules the stream for the next flush."""
-        if not s.touched:
-            s.touched = True
-            self.touched.push_back(s)
+        if not stream.touched:
+            stream.touched = True
+            self.touched.push_back(stream)
         return self.request_flush()
 
     cdef int request_flush(self) except -1:
@@ -292,159 +293,164 @@ cdef class Streams(Calls):
 
     # --- input ----------------------------------------------------------------------------------
 
-    cdef void on_metadata(self, Stream *s, kv_slice name, kv_slice value) noexcept:
+    cdef void on_metadata(self, Stream *stream, kv_slice name, kv_slice value) noexcept:
         """Interprets one metadata pair, and stores it if the method or `unpark` will need it."""
-        if s.route == NULL:
+        if stream.route == NULL:
             return
         if equals(name, b"hasleader"):
-            s.needs_leader = equals(value, b"true")
+            stream.needs_leader = equals(value, b"true")
         if is_token(name):
             if value.n >= 7 and equals(kv_slice(value.p, 7), b"Bearer "):
                 value = kv_slice(value.p + 7, value.n - 7)      # all later code sees the bare token
-            s.has_token = True
-            s.user = self.admission.identify(bytes_of(value), b"")
-        if s.route.wants_metadata or is_unresolved(s.user):
-            add_metadata(s, name, value)
+            stream.has_token = True
+            stream.user = self.admission.identify(bytes_of(value), b"")
+        if stream.route.wants_metadata or is_unresolved(stream.user):
+            add_metadata(stream, name, value)
 
-    cdef int open_call(self, Stream *s) except -1:
+    cdef int open_call(self, Stream *stream) except -1:
         """Starts a call whose headers are complete and whose route is known."""
-        RPCS_STARTED.add(1, s.route.series)
-        s.opened = True
-        if s.name != NULL and not s.has_token and len(<bytes> s.name):
-            s.user = self.admission.identify(b"", <bytes> s.name)
-        if s.needs_leader and not self.leader:
-            return self.refuse(s, GRPC_UNAVAILABLE, b"etcdserver: no leader")
-        if self.closed_status and not s.route.always_open:
-            return self.refuse(s, self.closed_status, self.closed_text)
-        return (<Methods> s.route.methods).on_open(s.call, s.route.method)
+        RPCS_STARTED.add(1, stream.route.series)
+        stream.opened = True
+        if stream.name != NULL and not stream.has_token and len(<bytes> stream.name):
+            stream.user = self.admission.identify(b"", <bytes> stream.name)
+        if stream.needs_leader and not self.leader:
+            return self.refuse(stream, GRPC_UNAVAILABLE, b"etcdserver: no leader")
+        if self.closed_status and not stream.route.always_open:
+            return self.refuse(stream, self.closed_status, self.closed_text)
+        return (<Methods> stream.route.methods).on_open(stream.call, stream.route.method)
 
-    cdef int feed(self, Stream *s, const uint8_t *p, size_t n) except -1:
+    cdef int feed(self, Stream *stream, const uint8_t *p, size_t n) except -1:
         """Accepts request bytes. A streaming client's messages are delivered as they complete."""
         cdef uint64_t size, part
-        if not is_open(s) or not s.opened or n == 0:
+        if not is_open(stream) or not stream.opened or n == 0:
             return 0
-        if s.route.raw:
-            self.buffer_input(s, p, n)
-            return (<Methods> s.route.methods).on_message(s.call, 0, p, n)
-        if not s.route.client_streams:
-            self.buffer_input(s, p, n)
-            size = framed_size(s.input.p, s.input.n)
-            if self.check_size(s, size) and s.input.n > size:
-                self.refuse(s, GRPC_INTERNAL, b"cardinality violation: received multiple request "
+        if stream.route.raw:
+            self.buffer_input(stream, p, n)
+            return (<Methods> stream.route.methods).on_message(stream.call, 0, p, n)
+        if not stream.route.client_streams:
+            self.buffer_input(stream, p, n)
+            size = framed_size(stream.input.p, stream.input.n)
+            if self.check_size(stream, size) and stream.input.n > size:
+                self.refuse(stream, GRPC_INTERNAL,
+                            b"cardinality violation: received multiple request "
                             b"messages for non-client-streaming RPC")
             return 0
-        while n and is_open(s):
+        while n and is_open(stream):
             part = framed_size(p, n)
-            if s.input.n == 0 and part <= n:
-                if self.check_size(s, part):
-                    self.deliver(s, p, part)
+            if stream.input.n == 0 and part <= n:
+                if self.check_size(stream, part):
+                    self.deliver(stream, p, part)
             else:
-                part = min(n, framed_size(s.input.p, s.input.n) - s.input.n)
-                self.buffer_input(s, p, part)
-                size = framed_size(s.input.p, s.input.n)
-                if self.check_size(s, size) and s.input.n == size:
-                    self.deliver_input(s)
+                part = min(n, framed_size(stream.input.p, stream.input.n) - stream.input.n)
+                self.buffer_input(stream, p, part)
+                size = framed_size(stream.input.p, stream.input.n)
+                if self.check_size(stream, size) and stream.input.n == size:
+                    self.deliver_input(stream)
             p += part
             n -= part
         return 0
 
-    cdef int buffer_input(self, Stream *s, const uint8_t *p, size_t n) except -1:
-        kv_put_bytes(&s.input, p, n)
-        if s.input.err:
+    cdef int buffer_input(self, Stream *stream, const uint8_t *p, size_t n) except -1:
+        kv_put_bytes(&stream.input, p, n)
+        if stream.input.err:
             raise MemoryError
-        self.accounts.count_in(s.account, <int64_t> n)
+        self.accounts.count_in(stream.account, <int64_t> n)
         return 0
 
-    cdef bint check_size(self, Stream *s, uint64_t size) except -1:
+    cdef bint check_size(self, Stream *stream, uint64_t size) except -1:
         """Returns whether a message of this framed size is allowed. If not, refuses the call."""
-        cdef uint64_t most = max(self.max_message_bytes, s.route.large_bytes)
+        cdef uint64_t most = max(self.max_message_bytes, stream.route.large_bytes)
         if size - PREFIX_BYTES <= most:
             return True
-        self.refuse(s, GRPC_RESOURCE_EXHAUSTED, b"grpc: received message larger than max "
+        self.refuse(stream, GRPC_RESOURCE_EXHAUSTED, b"grpc: received message larger than max "
                     b"(%d vs. %d)" % (size - PREFIX_BYTES, most))
         return False
 
-    cdef int half_close(self, Stream *s) except -1:
+    cdef int half_close(self, Stream *stream) except -1:
         """Handles the end of the client's input."""
-        if s.half_closed:
+        if stream.half_closed:
             return 0
-        s.half_closed = True
-        if not is_open(s) or not s.opened:
+        stream.half_closed = True
+        if not is_open(stream) or not stream.opened:
             return 0
-        if not s.route.raw and 0 < s.input.n < framed_size(s.input.p, s.input.n):
-            return self.refuse(s, GRPC_INTERNAL, b"unexpected EOF")
-        if s.route.client_streams:
-            if s.parked:
-                return self.park(s, None)
-            return (<Methods> s.route.methods).on_half_close(s.call, s.route.method)
-        if s.input.n == 0:
-            return self.refuse(s, GRPC_INTERNAL, b"cardinality violation: received no request "
+        if (not stream.route.raw
+                and 0 < stream.input.n < framed_size(stream.input.p, stream.input.n)):
+            return self.refuse(stream, GRPC_INTERNAL, b"unexpected EOF")
+        if stream.route.client_streams:
+            if stream.parked:
+                return self.park(stream, None)
+            return (<Methods> stream.route.methods).on_half_close(stream.call, stream.route.method)
+        if stream.input.n == 0:
+            return self.refuse(stream, GRPC_INTERNAL, b"cardinality violation: received no request "
                                b"message from non-client-streaming RPC")
-        return self.deliver_input(s)
+        return self.deliver_input(stream)
 
-    cdef int deliver_input(self, Stream *s) except -1:
-        s.delivering = True
-        self.deliver(s, s.input.p, s.input.n)
-        s.delivering = False
-        self.drop_input(s)
+    cdef int deliver_input(self, Stream *stream) except -1:
+        stream.delivering = True
+        self.deliver(stream, stream.input.p, stream.input.n)
+        stream.delivering = False
+        self.drop_input(stream)
         return 0
 
-    cdef void drop_input(self, Stream *s) noexcept:
-        if s.input.n:
-            self.accounts.count_in(s.account, -<int64_t> s.input.n)
-        kv_buf_trim(&s.input, KEEP_BYTES)
+    cdef void drop_input(self, Stream *stream) noexcept:
+        if stream.input.n:
+            self.accounts.count_in(stream.account, -<int64_t> stream.input.n)
+        kv_buf_trim(&stream.input, KEEP_BYTES)
 
-    cdef int deliver(self, Stream *s, const uint8_t *p, size_t n) except -1:
+    cdef int deliver(self, Stream *stream, const uint8_t *p, size_t n) except -1:
         """Strips the prefix of a complete message, decompresses it and hands it over."""
         cdef bytes message
-        MESSAGES_RECEIVED.add(1, s.route.series)
+        MESSAGES_RECEIVED.add(1, stream.route.series)
         GRPC_RECEIVED_BYTES.add(n - PREFIX_BYTES)
         if p[0] == 0:
-            return self.hand_over(s, p + PREFIX_BYTES, n - PREFIX_BYTES)
+            return self.hand_over(stream, p + PREFIX_BYTES, n - PREFIX_BYTES)
         if p[0] != 1:
-            return self.refuse(s, GRPC_INTERNAL,
+            return self.refuse(stream, GRPC_INTERNAL,
                                b"grpc: received unexpected payload format %d" % p[0])
-        if not s.gzip:
-            return self.refuse(s, GRPC_INTERNAL,
+        if not stream.gzip:
+            return self.refuse(stream, GRPC_INTERNAL,
                                b"grpc: compressed flag set with identity or empty encoding")
         # One read can hold hundreds of messages that each grow a thousandfold.
         self.accounts.check()
-        if self.accounts.exhausted or self.accounts.over_limit(s.account):
-            return self.refuse_for_memory(s)
+        if self.accounts.exhausted or self.accounts.over_limit(stream.account):
+            return self.refuse_for_memory(stream)
         inflate = zlib.decompressobj(wbits=31)
         try:
             message = inflate.decompress(p[PREFIX_BYTES:n], self.max_message_bytes + 1)
             count_work(len(message) // DECODED_PER_WORK)
         except zlib.error as error:
             count_work(self.max_message_bytes // DECODED_PER_WORK)
-            return self.refuse(s, GRPC_INTERNAL, b"grpc: failed to decompress the received message:"
-                               b" %s" % str(error).encode())
+            return self.refuse(
+                stream, GRPC_INTERNAL,
+                b"grpc: failed to decompress the received message:" b" %s" % str(error).encode())
         if <uint64_t> len(message) > self.max_message_bytes:
-            return self.refuse(s, GRPC_RESOURCE_EXHAUSTED, b"grpc: received message after "
+            return self.refuse(stream, GRPC_RESOURCE_EXHAUSTED, b"grpc: received message after "
                                b"decompression larger than max %d" % self.max_message_bytes)
         if not inflate.eof:
-            return self.refuse(s, GRPC_INTERNAL, b"grpc: failed to decompress the received message:"
-                               b" unexpected EOF")
-        return self.hand_over(s, message, len(message))
+            return self.refuse(
+                stream, GRPC_INTERNAL,
+                b"grpc: failed to decompress the received message:" b" unexpected EOF")
+        return self.hand_over(stream, message, len(message))
 
-    cdef int hand_over(self, Stream *s, const uint8_t *p, size_t n) except -1:
+    cdef int hand_over(self, Stream *stream, const uint8_t *p, size_t n) except -1:
         """Passes a message to its method if it is admitted, and parks it otherwise."""
-        cdef Route *r = s.route
+        cdef Route *route = stream.route
         count_work(WORK_REQUEST + n // DECODED_PER_WORK)
-        if r.need != NEED_NOTHING and (s.parked or self.admission.admit(s.user, r.need)):
-            return self.park(s, p[:n])
-        return (<Methods> r.methods).on_message(s.call, r.method, p, n)
+        if route.need != NEED_NOTHING and (stream.parked
+                                           or self.admission.admit(stream.user, route.need)):
+            return self.park(stream, p[:n])
+        return (<Methods> route.methods).on_message(stream.call, route.method, p, n)
 
-    cdef int park(self, Stream *s, bytes message) except -1:
+    cdef int park(self, Stream *stream, bytes message) except -1:
         """Holds back a message. `on_parked` requests a read index and then calls `unpark`."""
-        key = (s.call.number, s.call.generation)
+        key = (stream.call.number, stream.call.generation)
         if self.accounts.exhausted:
-            return self.refuse_for_memory(s)
+            return self.refuse_for_memory(stream)
         count_work(WORK_PYTHON)
-        self.charge(s.call, PARKED_BYTES + len(message or b""))
+        self.charge(stream.call, PARKED_BYTES + len(message or b""))
         self.parked.setdefault(key, []).append(message)
-        if not s.parked:
-            s.parked = True
+        if not stream.parked:
+            stream.parked = True
             if self.on_parked is not None:
                 self.on_parked(*key)
         return 0
@@ -452,30 +458,31 @@ cdef class Streams(Calls):
     def unpark(self, uint32_t number, uint32_t generation, int code) -> None:
         """Retries parked messages after their read index. `code` is that request's error, or 0."""
         cdef Call call = Call(number, generation)
-        cdef Stream *s = self.find(call)
+        cdef Stream *stream = self.find(call)
         cdef bytes message
-        if s == NULL:
+        if stream == NULL:
             return
         messages = self.parked.pop((number, generation))
-        s.parked = False
-        if not code and is_unresolved(s.user):
-            if not s.has_token:
-                s.user = self.admission.resolve(b"", <bytes> s.name)
-            for name, value in metadata_of(s):
+        stream.parked = False
+        if not code and is_unresolved(stream.user):
+            if not stream.has_token:
+                stream.user = self.admission.resolve(b"", <bytes> stream.name)
+            for name, value in metadata_of(stream):
                 if is_token(slice_of(name)):
-                    s.user = self.admission.resolve(value, b"")
-        code = code or self.admission.admit(s.user, s.route.need)
+                    stream.user = self.admission.resolve(value, b"")
+        code = code or self.admission.admit(stream.user, stream.route.need)
         if code:
             status, text = status_of(code)
-            self.refuse(s, status, text)
+            self.refuse(stream, status, text)
         for message in messages:
             if not self.alive(call):
                 break
             if message is None:
-                (<Methods> s.route.methods).on_half_close(call, s.route.method)
+                (<Methods> stream.route.methods).on_half_close(call, stream.route.method)
                 break
             self.charge(call, -PARKED_BYTES - len(message))
-            (<Methods> s.route.methods).on_message(call, s.route.method, message, len(message))
+            (<Methods> stream.route.methods).on_message(call, stream.route.method, message,
+                                                        len(message))
 
     # --- output ---------------------------------------------------------------------------------
 
@@ -483,156 +490,158 @@ cdef class Streams(Calls):
         return self.find(call) != NULL
 
     cdef int64_t space(self, Call call) noexcept:
-        cdef Stream *s = self.find(call)
+        cdef Stream *stream = self.find(call)
         cdef int64_t limit = HIGH_BYTES
-        if s == NULL:
+        if stream == NULL:
             return 0
-        if s.account.out_bytes > self.accounts.one_max // 8:
-            s.account.starved = True
-            limit = RESERVE_BYTES if s.account.out_bytes <= self.accounts.one_max // 2 else 0
+        if stream.account.out_bytes > self.accounts.one_max // 8:
+            stream.account.starved = True
+            limit = RESERVE_BYTES if stream.account.out_bytes <= self.accounts.one_max // 2 else 0
         if self.accounts.crowded(2):
             self.starved = True
             # Clients that use a lot of memory must not keep the others from getting a little.
-            limit = (0 if self.accounts.above_share(s.account.out_bytes)
+            limit = (0 if self.accounts.above_share(stream.account.out_bytes)
                      else min(limit, <int64_t> RESERVE_BYTES))
-        if limit <= <int64_t> s.queued:
-            s.blocked = True
-        return limit - <int64_t> s.queued
+        if limit <= <int64_t> stream.queued:
+            stream.blocked = True
+        return limit - <int64_t> stream.queued
 
     cdef uint32_t account(self, Call call) noexcept:
-        cdef Stream *s = self.find(call)
-        return s.account.number if s != NULL else 0
+        cdef Stream *stream = self.find(call)
+        return stream.account.number if stream != NULL else 0
 
     cdef uint32_t user(self, Call call) noexcept:
-        cdef Stream *s = self.find(call)
-        return s.user if s != NULL else 0
+        cdef Stream *stream = self.find(call)
+        return stream.user if stream != NULL else 0
 
     cdef uint64_t take_start(self, Call call) noexcept:
-        cdef Stream *s = self.find(call)
-        if s == NULL:
+        cdef Stream *stream = self.find(call)
+        if stream == NULL:
             return 0
-        s.timed_by_method = True
-        return s.started_us
+        stream.timed_by_method = True
+        return stream.started_us
 
     cdef void charge(self, Call call, int64_t n) noexcept:
-        cdef Stream *s = self.find(call)
-        if s != NULL:
-            s.charged += n
-            self.accounts.count_in(s.account, n)
+        cdef Stream *stream = self.find(call)
+        if stream != NULL:
+            stream.charged += n
+            self.accounts.count_in(stream.account, n)
 
     cdef kv_buf *begin_message(self, Call call) except NULL:
-        cdef Stream *s = self.find(call)
-        if s == NULL:
+        cdef Stream *stream = self.find(call)
+        if stream == NULL:
             kv_buf_trim(&self.discarded, KEEP_BYTES)
             return &self.discarded
-        assert not s.in_message and s.long_left == 0
-        reserve_output(s, PREFIX_BYTES)
-        s.in_message = True
-        s.message_at = s.out.n - PREFIX_BYTES
-        return &s.out
+        assert not stream.in_message and stream.long_left == 0
+        reserve_output(stream, PREFIX_BYTES)
+        stream.in_message = True
+        stream.message_at = stream.out.n - PREFIX_BYTES
+        return &stream.out
 
     cdef int end_message(self, Call call) except -1:
-        cdef Stream *s = self.find(call)
-        if s == NULL:
+        cdef Stream *stream = self.find(call)
+        if stream == NULL:
             return 0
-        assert s.in_message
-        s.in_message = False
-        if s.out.err:
+        assert stream.in_message
+        stream.in_message = False
+        if stream.out.err:
             raise MemoryError
-        frame_response(s, s.out.p + s.message_at, s.out.n - s.message_at - PREFIX_BYTES)
-        return self.queue_own(s, s.out.n - s.message_at)
+        frame_response(stream, stream.out.p + stream.message_at,
+                       stream.out.n - stream.message_at - PREFIX_BYTES)
+        return self.queue_own(stream, stream.out.n - stream.message_at)
 
     cdef int undo_message(self, Call call) except -1:
-        cdef Stream *s = self.find(call)
-        if s == NULL:
+        cdef Stream *stream = self.find(call)
+        if stream == NULL:
             return 0
-        assert s.in_message
-        s.in_message = False
-        s.out.n = s.message_at
-        s.out.err = 0
-        if s.message_at == 0:
+        assert stream.in_message
+        stream.in_message = False
+        stream.out.n = stream.message_at
+        stream.out.err = 0
+        if stream.message_at == 0:
             # Otherwise every long read would keep a buffer the size of its first slice.
-            kv_buf_trim(&s.out, KEEP_BYTES)
+            kv_buf_trim(&stream.out, KEEP_BYTES)
         return 0
 
     cdef int send_tail(self, Call call, const uint8_t *head, size_t n, Shared *tail) except -1:
-        cdef Stream *s = self.find(call)
-        if s == NULL:
+        cdef Stream *stream = self.find(call)
+        if stream == NULL:
             return 0
-        cdef uint8_t *d = reserve_output(s, PREFIX_BYTES + n)
-        frame_response(s, d, n + tail.n)
-        memcpy(d + PREFIX_BYTES, head, n)
-        self.queue_own(s, PREFIX_BYTES + n)
+        cdef uint8_t *dst = reserve_output(stream, PREFIX_BYTES + n)
+        frame_response(stream, dst, n + tail.n)
+        memcpy(dst + PREFIX_BYTES, head, n)
+        self.queue_own(stream, PREFIX_BYTES + n)
         if tail.n:
-            s.segments.push_back(Segment(tail, tail.n))
+            stream.segments.push_back(Segment(tail, tail.n))
             tail.refs += 1
-            s.queued += tail.n
-            self.accounts.count_shared(s.account, tail.n)
-        return self.touch(s)
+            stream.queued += tail.n
+            self.accounts.count_shared(stream.account, tail.n)
+        return self.touch(stream)
 
     cdef int begin_long(self, Call call, uint64_t n) except -1:
-        cdef Stream *s = self.find(call)
-        if s == NULL:
+        cdef Stream *stream = self.find(call)
+        if stream == NULL:
             return 0
-        assert not s.in_message and s.long_left == 0
-        frame_response(s, reserve_output(s, PREFIX_BYTES), n)
-        s.long_left = n
-        return self.queue_own(s, PREFIX_BYTES)
+        assert not stream.in_message and stream.long_left == 0
+        frame_response(stream, reserve_output(stream, PREFIX_BYTES), n)
+        stream.long_left = n
+        return self.queue_own(stream, PREFIX_BYTES)
 
     cdef int add_long(self, Call call, const uint8_t *p, size_t n) except -1:
-        cdef Stream *s = self.find(call)
-        if s == NULL or n == 0:
+        cdef Stream *stream = self.find(call)
+        if stream == NULL or n == 0:
             return 0
-        assert n <= s.long_left
-        memcpy(reserve_output(s, n), p, n)
-        s.long_left -= n
-        return self.queue_own(s, n)
+        assert n <= stream.long_left
+        memcpy(reserve_output(stream, n), p, n)
+        stream.long_left -= n
+        return self.queue_own(stream, n)
 
-    cdef int queue_own(self, Stream *s, size_t n) except -1:
+    cdef int queue_own(self, Stream *stream, size_t n) except -1:
         """Queues the last n bytes of `out`."""
-        if s.segments.empty() or s.segments.back().shared != NULL:
-            s.segments.push_back(Segment(NULL, 0))
-        s.segments[s.segments.size() - 1].n += n
-        s.queued += n
-        self.accounts.count_out(s.account, <int64_t> n)
-        return self.touch(s)
+        if stream.segments.empty() or stream.segments.back().shared != NULL:
+            stream.segments.push_back(Segment(NULL, 0))
+        stream.segments[stream.segments.size() - 1].n += n
+        stream.queued += n
+        self.accounts.count_out(stream.account, <int64_t> n)
+        return self.touch(stream)
 
-    cdef void take_output(self, Stream *s, uint8_t *to, size_t n) noexcept:
+    cdef void take_output(self, Stream *stream, uint8_t *to, size_t n) noexcept:
         """Moves the first n queued bytes to `to`. At least that many must be queued."""
         cdef Segment *segment
         cdef size_t part
-        s.queued -= n
+        stream.queued -= n
         while n:
-            segment = &s.segments[s.segments_at]
+            segment = &stream.segments[stream.segments_at]
             part = min(n, segment.n)
             if segment.shared != NULL:
                 memcpy(to, segment.shared.data + segment.shared.n - segment.n, part)
-                self.accounts.count_shared(s.account, -<int64_t> part)
+                self.accounts.count_shared(stream.account, -<int64_t> part)
                 if part == segment.n:
                     shared_drop(segment.shared)
             else:
-                memcpy(to, s.out.p + s.out_at, part)
-                s.out_at += part
-                self.accounts.count_out(s.account, -<int64_t> part)
+                memcpy(to, stream.out.p + stream.out_at, part)
+                stream.out_at += part
+                self.accounts.count_out(stream.account, -<int64_t> part)
             segment.n -= part
             if segment.n == 0:
-                s.segments_at += 1
+                stream.segments_at += 1
             to += part
             n -= part
-        if s.segments_at > s.segments.size() // 2:
-            s.segments.erase(s.segments.begin(), s.segments.begin() + s.segments_at)
-            s.segments_at = 0
-        if s.queued == 0 and not s.in_message:
-            s.out_at = 0
-            kv_buf_trim(&s.out, HIGH_BYTES if s.long_left else 65536)
-        if s.blocked:
-            self.unblock(s, RESERVE_BYTES // 2 if self.accounts.crowded(2) else LOW_BYTES)
+        if stream.segments_at > stream.segments.size() // 2:
+            stream.segments.erase(stream.segments.begin(),
+                                  stream.segments.begin() + stream.segments_at)
+            stream.segments_at = 0
+        if stream.queued == 0 and not stream.in_message:
+            stream.out_at = 0
+            kv_buf_trim(&stream.out, HIGH_BYTES if stream.long_left else 65536)
+        if stream.blocked:
+            self.unblock(stream, RESERVE_BYTES // 2 if self.accounts.crowded(2) else LOW_BYTES)
 
-    cdef void unblock(self, Stream *s, size_t queued_max) noexcept:
+    cdef void unblock(self, Stream *stream, size_t queued_max) noexcept:
         """Schedules on_space for a blocked stream that has drained to `queued_max` bytes."""
-        if s.blocked and not s.unblocked and s.queued <= queued_max:
-            s.unblocked = True
-            self.unblocked.push_back(s)
+        if stream.blocked and not stream.unblocked and stream.queued <= queued_max:
+            stream.unblocked = True
+            self.unblocked.push_back(stream)
 
     cdef bint notify_space(self) except -1:
         """Makes the on_space upcalls that are due. Returns whether any were."""
@@ -652,36 +661,36 @@ cdef class Streams(Calls):
     # --- the end of a call ----------------------------------------------------------------------
 
     cdef int finish(self, Call call, int grpc_status, bytes text) except -1:
-        cdef Stream *s = self.find(call)
-        if s == NULL:
+        cdef Stream *stream = self.find(call)
+        if stream == NULL:
             return 0
-        assert not s.in_message
-        s.truncated = s.long_left != 0
-        s.long_left = 0
-        return self.end_call(s, grpc_status, text)
+        assert not stream.in_message
+        stream.truncated = stream.long_left != 0
+        stream.long_left = 0
+        return self.end_call(stream, grpc_status, text)
 
-    cdef int abandon(self, Stream *s) except -1:
+    cdef int abandon(self, Stream *stream) except -1:
         """Ends a call that its client cancelled or whose connection was lost."""
-        if not is_open(s):
+        if not is_open(stream):
             return 0
-        s.reset = True
-        if s.opened:
-            self.count_end(s, GRPC_CANCELLED)
-            (<Methods> s.route.methods).on_gone(s.call, s.route.method)
+        stream.reset = True
+        if stream.opened:
+            self.count_end(stream, GRPC_CANCELLED)
+            (<Methods> stream.route.methods).on_gone(stream.call, stream.route.method)
         return 0
 
-    cdef int refuse(self, Stream *s, int status, bytes text) except -1:
+    cdef int refuse(self, Stream *stream, int status, bytes text) except -1:
         """Ends a call with an error that does not come from its method."""
-        if is_open(s):
-            self.end_call(s, status, text)
-            if s.opened:
-                (<Methods> s.route.methods).on_gone(s.call, s.route.method)
+        if is_open(stream):
+            self.end_call(stream, status, text)
+            if stream.opened:
+                (<Methods> stream.route.methods).on_gone(stream.call, stream.route.method)
         return 0
 
-    cdef int refuse_for_memory(self, Stream *s) except -1:
-        return self.refuse(s, GRPC_RESOURCE_EXHAUSTED, b"etcdserver: too many requests")
+    cdef int refuse_for_memory(self, Stream *stream) except -1:
+        return self.refuse(stream, GRPC_RESOURCE_EXHAUSTED, b"etcdserver: too many requests")
 
-    cdef int refuse_unknown(self, Stream *s, bytes path) except -1:
+    cdef int refuse_unknown(self, Stream *stream, bytes path) except -1:
         """Refuses a call to a path that has no route, with grpc-go's texts."""
         service, _, method = path.rpartition(b"/")
         if not service.startswith(b"/"):
@@ -690,27 +699,27 @@ cdef class Streams(Calls):
             text = b"unknown method %s for service %s" % (method, service[1:])
         else:
             text = b"unknown service %s" % service[1:]
-        return self.refuse(s, GRPC_UNIMPLEMENTED, text)
+        return self.refuse(stream, GRPC_UNIMPLEMENTED, text)
 
-    cdef int end_call(self, Stream *s, int status, bytes text) except -1:
+    cdef int end_call(self, Stream *stream, int status, bytes text) except -1:
         """Queues the trailers after the stream's output."""
         cdef const char *digits = b"0123456789ABCDEF"
         cdef uint8_t c
-        s.finished = True
-        s.status = status
+        stream.finished = True
+        stream.status = status
         for c in text:
-            if s.conn == NULL or c' ' <= c <= c'~' and c != c'%':
-                kv_put_u8(&s.text, c)
+            if stream.conn == NULL or c' ' <= c <= c'~' and c != c'%':
+                kv_put_u8(&stream.text, c)
             else:
-                kv_put_u8(&s.text, c'%')
-                kv_put_u8(&s.text, digits[c >> 4])
-                kv_put_u8(&s.text, digits[c & 15])
-        if s.opened:
-            self.count_end(s, status)
-        kv_buf_trim(&s.metadata, KEEP_BYTES)
-        if not s.delivering:
-            self.drop_input(s)
-        return self.touch(s)
+                kv_put_u8(&stream.text, c'%')
+                kv_put_u8(&stream.text, digits[c >> 4])
+                kv_put_u8(&stream.text, digits[c & 15])
+        if stream.opened:
+            self.count_end(stream, status)
+        kv_buf_trim(&stream.metadata, KEEP_BYTES)
+        if not stream.delivering:
+            self.drop_input(stream)
+        return self.touch(stream)
 
     cdef int expire(self, uint64_t now_us) except -1:
         """Ends the calls whose deadline has passed."""
@@ -721,19 +730,20 @@ cdef class Streams(Calls):
                 self.refuse(self.streams[i], GRPC_DEADLINE_EXCEEDED, b"context deadline exceeded")
         return 0
 
-    cdef int count_end(self, Stream *s, int status) except -1:
-        cdef Route *r = s.route
-        cdef uint64_t us = self.now() - s.started_us
+    cdef int count_end(self, Stream *stream, int status) except -1:
+        cdef Route *route = stream.route
+        cdef uint64_t us = self.now() - stream.started_us
         # A method can't report when, or from where, a client has given up.
-        cdef bint reported = s.timed_by_method and status not in (
+        cdef bint reported = stream.timed_by_method and status not in (
             GRPC_CANCELLED, GRPC_DEADLINE_EXCEEDED)
-        if 0 < self.slow_us < us and not (r.client_streams or r.server_streams or reported):
+        if 0 < self.slow_us < us and not (route.client_streams or route.server_streams or reported):
             if self.slow_count < SLOW_MAX:
-                self.slow_calls.append((<str> r.path, us, status, client_of(s.account, s.user)))
+                self.slow_calls.append(
+                    (<str> route.path, us, status, client_of(stream.account, stream.user)))
             self.slow_count += 1
         RPCS_HANDLED.add(
-            1, r.series * GRPC_CODES + (status if 0 <= status < GRPC_CODES else GRPC_UNKNOWN))
-        RPC_TIME.observe(us, 1, r.series)
+            1, route.series * GRPC_CODES + (status if 0 <= status < GRPC_CODES else GRPC_UNKNOWN))
+        RPC_TIME.observe(us, 1, route.series)
         return 0
 
     def set_slow(self, uint64_t us) -> None:

@@ -46,19 +46,19 @@ cdef class WebCall:
 
     def take(self) -> bytes:
         """Returns the part of the body that has arrived since the last call."""
-        cdef Stream *s = self.http2.find(self.call)
-        if s == NULL:
+        cdef Stream *stream = self.http2.find(self.call)
+        if stream == NULL:
             return b""
-        data = s.input.p[:s.input.n]
-        self.http2.drop_input(s)
+        data = stream.input.p[:stream.input.n]
+        self.http2.drop_input(stream)
         return data
 
     def start(self, int status, list headers not None) -> None:
         """Sends the response's status and its [(name, value)] headers."""
-        cdef Stream *s = self.http2.find(self.call)
-        if s != NULL:
+        cdef Stream *stream = self.http2.find(self.call)
+        if stream != NULL:
             fields = [(key.lower(), v) for key, v in headers if key.lower() not in HOP_BY_HOP]
-            (<object> s.conn).send_headers(s.id, [(b":status", b"%d" % status), *fields])
+            (<object> stream.conn).send_headers(stream.id, [(b":status", b"%d" % status), *fields])
 
     def send_window(self) -> int:
         """Returns how many more bytes the response accepts. If <= 0, wait for on_change."""
@@ -70,9 +70,9 @@ cdef class WebCall:
 
     def end(self) -> None:
         """Completes the response. on_change is not called again."""
-        cdef Stream *s = self.http2.find(self.call)
-        if s != NULL:
-            s.long_left = 0
+        cdef Stream *stream = self.http2.find(self.call)
+        if stream != NULL:
+            stream.long_left = 0
             self.calls.open.pop(self.call.number)
             self.http2.finish(self.call, GRPC_OK, b"")
 
@@ -82,10 +82,10 @@ cdef class WebCall:
             self.reset()
 
     cdef int reset(self) except -1:
-        cdef Stream *s = self.http2.streams[self.call.number]
+        cdef Stream *stream = self.http2.streams[self.call.number]
         self.calls.open.pop(self.call.number)
         self.gone = True
-        return 0 if s.reset else (<object> s.conn).reset_stream(s.id)
+        return 0 if stream.reset else (<object> stream.conn).reset_stream(stream.id)
 
 
 cdef class WebCalls(Methods):
@@ -104,25 +104,25 @@ cdef class WebCalls(Methods):
         self.open = {}
 
     cdef int on_open(self, Call call, int method) except -1:
-        cdef Stream *s = self.http2.find(call)
-        cdef WebCall c = WebCall()
-        fields = metadata_of(s)
-        c.calls = self
-        c.http2 = self.http2
-        c.call = call
-        c.method = dict(fields).get(b":method", b"POST").decode("latin-1")
-        c.target = dict(fields).get(b":path", b"")
-        c.name = <bytes> s.name
-        c.peer = (<object> s.conn).peer
-        c.author = s.account.author.data()[:s.account.author.size()]
-        c.headers = [(name, value) for name, value in fields if not name.startswith(b":")]
-        s.long_left = UINT64_MAX
-        self.open[call.number] = c
+        cdef Stream *stream = self.http2.find(call)
+        cdef WebCall web_call = WebCall()
+        fields = metadata_of(stream)
+        web_call.calls = self
+        web_call.http2 = self.http2
+        web_call.call = call
+        web_call.method = dict(fields).get(b":method", b"POST").decode("latin-1")
+        web_call.target = dict(fields).get(b":path", b"")
+        web_call.name = <bytes> stream.name
+        web_call.peer = (<object> stream.conn).peer
+        web_call.author = stream.account.author.data()[:stream.account.author.size()]
+        web_call.headers = [(name, value) for name, value in fields if not name.startswith(b":")]
+        stream.long_left = UINT64_MAX
+        self.open[call.number] = web_call
         try:
-            self.handler(c)
+            self.handler(web_call)
         except Exception as error:
             connection_errors.report(error)
-            c.abort()
+            web_call.abort()
         return 0
 
     cdef int on_message(self, Call call, int method, const uint8_t *p, size_t n) except -1:
@@ -130,15 +130,15 @@ cdef class WebCalls(Methods):
         return (<WebCall> self.open[call.number]).changed()
 
     cdef int on_half_close(self, Call call, int method) except -1:
-        cdef WebCall c = self.open[call.number]
-        c.whole = True
-        return c.changed()
+        cdef WebCall web_call = self.open[call.number]
+        web_call.whole = True
+        return web_call.changed()
 
     cdef int on_gone(self, Call call, int method) except -1:
         """Handles a client that went away or exceeded its memory limit."""
-        cdef WebCall c = self.open[call.number]
-        c.reset()
-        return c.changed()
+        cdef WebCall web_call = self.open[call.number]
+        web_call.reset()
+        return web_call.changed()
 
     cdef int on_space(self, Call call, int method) except -1:
         return (<WebCall> self.open[call.number]).changed()

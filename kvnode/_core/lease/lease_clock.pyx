@@ -59,8 +59,8 @@ ctypedef pair[int64_t, Pair] Timer
 ctypedef priority_queue[Timer] Heap
 
 
-cdef int schedule(Heap *heap, int64_t at, const Slot *s) except -1:
-    heap.push(Timer(-at, Pair(s.id, s.serial)))
+cdef int schedule(Heap *heap, int64_t at, const Slot *slot) except -1:
+    heap.push(Timer(-at, Pair(slot.id, slot.serial)))
 
 
 cdef inline uint64_t mix(uint64_t id) noexcept nogil:
@@ -105,17 +105,17 @@ cdef class LeaseClock:
                  int64_t now) except -1:
         """Adds a lease with `left` seconds to live, replacing any with the same id."""
         self.serial += 1
-        cdef Slot s = Slot(id, self.serial, now + left * US, ttl, persisted, self.listing, False,
-                           False)
+        cdef Slot slot = Slot(id, self.serial, now + left * US, ttl, persisted, self.listing, False,
+                              False)
         cdef size_t buckets = self.slots.bucket_count()
         self.remove(id)
         cdef bint is_visiting = self.unvisited != self.slots.end()
-        self.slots[mix(id)] = s
+        self.slots[mix(id)] = slot
         if self.slots.bucket_count() != buckets:      # the table has a new order
             self.unvisited = self.slots.begin() if is_visiting else self.slots.end()
-        schedule(&self.expiries, s.expiry, &s)
+        schedule(&self.expiries, slot.expiry, &slot)
         if left * US > self.point_us:
-            schedule(&self.points, now + self.point_us, &s)
+            schedule(&self.points, now + self.point_us, &slot)
 
     cdef int remove(self, int64_t id) except -1:
         cdef unordered_map[uint64_t, Slot].iterator it = self.slots.find(mix(id))
@@ -158,23 +158,23 @@ cdef class LeaseClock:
 
         Returns the numbers of granted and of revoked leases.
         """
-        cdef const LeaseEvent *e = <const LeaseEvent *>slice_of(rows).p
+        cdef const LeaseEvent *event = <const LeaseEvent *>slice_of(rows).p
         cdef size_t i, granted = 0, revoked = 0
-        cdef Slot *s
+        cdef Slot *slot
         for i in range(len(rows) // sizeof(LeaseEvent)):
-            if e[i].index <= after_index:
+            if event[i].index <= after_index:
                 continue
-            if e[i].what == LEASE_GRANTED:
-                self.add(e[i].id, e[i].ttl, e[i].remaining, e[i].ttl, now)
+            if event[i].what == LEASE_GRANTED:
+                self.add(event[i].id, event[i].ttl, event[i].remaining, event[i].ttl, now)
                 granted += 1
-            elif e[i].what == LEASE_REVOKED:
-                self.remove(e[i].id)
+            elif event[i].what == LEASE_REVOKED:
+                self.remove(event[i].id)
                 revoked += 1
-            elif e[i].what == LEASE_CHECKPOINTED:
-                s = self.find(e[i].id)
-                if s != NULL:
-                    s.persisted = e[i].remaining
-                    s.clearing = False
+            elif event[i].what == LEASE_CHECKPOINTED:
+                slot = self.find(event[i].id)
+                if slot != NULL:
+                    slot.persisted = event[i].remaining
+                    slot.clearing = False
         return granted, revoked
 
     # --- requests
@@ -187,42 +187,42 @@ cdef class LeaseClock:
         cdef const uint8_t *p = slice_of(ids).p
         cdef size_t i, n = len(ids) // 8
         cdef bytes out = PyBytes_FromStringAndSize(NULL, n * 8)
-        cdef uint8_t *d = out
+        cdef uint8_t *dst = out
         cdef bint clear = False
-        cdef Slot *s
+        cdef Slot *slot
         with nogil:
             for i in range(n):
-                s = self.find(kv_load_u64(p + 8 * i))
-                if s == NULL or s.revoking:
-                    kv_store_u64(d + 8 * i, 0)
+                slot = self.find(kv_load_u64(p + 8 * i))
+                if slot == NULL or slot.revoking:
+                    kv_store_u64(dst + 8 * i, 0)
                     continue
-                s.expiry = max(s.expiry, now + s.ttl * US)
+                slot.expiry = max(slot.expiry, now + slot.ttl * US)
                 self.renewed += count
-                clear |= s.persisted != 0
-                kv_store_u64(d + 8 * i, s.ttl)
+                clear |= slot.persisted != 0
+                kv_store_u64(dst + 8 * i, slot.ttl)
         return out, clear
 
     def clears(self, bytes ids not None):
         """Returns the leases that need a clearing checkpoint, and marks it as proposed."""
         cdef size_t i
-        cdef Slot *s
+        cdef Slot *slot
         found = []
         for i in range(len(ids) // 8):
-            s = self.find(kv_load_u64(slice_of(ids).p + 8 * i))
-            if s != NULL and s.persisted and not s.revoking and not s.clearing:
-                s.clearing = True
-                found.append(s.id)
+            slot = self.find(kv_load_u64(slice_of(ids).p + 8 * i))
+            if slot != NULL and slot.persisted and not slot.revoking and not slot.clearing:
+                slot.clearing = True
+                found.append(slot.id)
         return found
 
     def times(self, bytes ids not None, int64_t now):
         """Returns (remaining, granted) seconds for each lease, or (-1, 0) if it is missing."""
         cdef vector[int64_t] out
         cdef size_t i
-        cdef Slot *s
+        cdef Slot *slot
         for i in range(len(ids) // 8):
-            s = self.find(kv_load_u64(slice_of(ids).p + 8 * i))
-            out.push_back(max(s.expiry - now, 0) // US if s != NULL else -1)
-            out.push_back(s.ttl if s != NULL else 0)
+            slot = self.find(kv_load_u64(slice_of(ids).p + 8 * i))
+            out.push_back(max(slot.expiry - now, 0) // US if slot != NULL else -1)
+            out.push_back(slot.ttl if slot != NULL else 0)
         return (<char *>out.data())[:8 * out.size()]
 
     # --- listing
@@ -234,10 +234,10 @@ cdef class LeaseClock:
         self.by_expiry = priority_queue[Pair]()
         self.listed = bytearray()
 
-    cdef int add_to_listing(self, Slot *s) except -1:
-        if s.listing != self.listing:
-            s.listing = self.listing
-            self.by_expiry.push(Pair(-s.expiry, ~s.id))
+    cdef int add_to_listing(self, Slot *slot) except -1:
+        if slot.listing != self.listing:
+            slot.listing = self.listing
+            self.by_expiry.push(Pair(-slot.expiry, ~slot.id))
 
     def list_some(self, size_t steps_max):
         """Returns the listing's ids, ordered by expiry, or None if it needs another call.
@@ -263,21 +263,21 @@ cdef class LeaseClock:
     cdef Slot *pop(self, Heap *heap) noexcept:
         """Removes the earliest entry. Returns its lease, or NULL if that no longer exists."""
         cdef Pair entry = heap.top().second
-        cdef Slot *s = self.find(entry.first)
+        cdef Slot *slot = self.find(entry.first)
         heap.pop()
-        return s if s != NULL and s.serial == entry.second else NULL
+        return slot if slot != NULL and slot.serial == entry.second else NULL
 
     def due(self, int64_t now, Py_ssize_t count_max):
         """Returns the expired leases, and marks their revokes as proposed."""
-        cdef Slot *s
+        cdef Slot *slot
         found = []
         while self.expiries.size() and -self.expiries.top().first <= now and len(found) < count_max:
-            s = self.pop(&self.expiries)
-            if s != NULL and s.expiry > now:
-                schedule(&self.expiries, s.expiry, s)
-            elif s != NULL:
-                s.revoking = True
-                found.append(s.id)
+            slot = self.pop(&self.expiries)
+            if slot != NULL and slot.expiry > now:
+                schedule(&self.expiries, slot.expiry, slot)
+            elif slot != NULL:
+                slot.revoking = True
+                found.append(slot.id)
         return found
 
     def not_proposed(self, ids):
@@ -285,33 +285,33 @@ cdef class LeaseClock:
 
         Returns the number of those revokes.
         """
-        cdef Slot *s
+        cdef Slot *slot
         cdef size_t revokes = 0
         for id in ids:
-            s = self.find(id)
-            if s != NULL:
-                if s.revoking:
-                    schedule(&self.expiries, s.expiry, s)
+            slot = self.find(id)
+            if slot != NULL:
+                if slot.revoking:
+                    schedule(&self.expiries, slot.expiry, slot)
                     revokes += 1
-                s.revoking = s.clearing = False
+                slot.revoking = slot.clearing = False
         return revokes
 
     def checkpoints(self, int64_t now, Py_ssize_t count_max):
         """Returns (id, remaining seconds) for the long leases whose checkpoint is due."""
         cdef int64_t left
-        cdef Slot *s
+        cdef Slot *slot
         found = []
         while self.points.size() and -self.points.top().first <= now and len(found) < count_max:
-            s = self.pop(&self.points)
-            if s == NULL or s.revoking:
+            slot = self.pop(&self.points)
+            if slot == NULL or slot.revoking:
                 continue
-            left = seconds_up(s.expiry - now)
-            if 0 < left < (s.persisted or s.ttl):
+            left = seconds_up(slot.expiry - now)
+            if 0 < left < (slot.persisted or slot.ttl):
                 # Set before the checkpoint is applied, so that a keep-alive in between clears it.
-                s.persisted = left
-                found.append((s.id, left))
-            if s.ttl * US > self.point_us:
-                schedule(&self.points, now + self.point_us, s)
+                slot.persisted = left
+                found.append((slot.id, left))
+            if slot.ttl * US > self.point_us:
+                schedule(&self.points, now + self.point_us, slot)
         return found
 
     def all_checkpoints(self, int64_t now):
@@ -327,13 +327,13 @@ cdef class LeaseClock:
     def check(self):
         """Asserts invariant 1. For tests."""
         cdef Heap heap = self.expiries
-        cdef Slot *s
+        cdef Slot *slot
         seen = {}
         while heap.size():
             at = -heap.top().first
-            s = self.pop(&heap)
-            if s != NULL:
-                assert at <= s.expiry
-                seen[s.id] = seen.get(s.id, 0) + 1
+            slot = self.pop(&heap)
+            if slot != NULL:
+                assert at <= slot.expiry
+                seen[slot.id] = seen.get(slot.id, 0) + 1
         for item in self.slots:
             assert seen.get(item.second.id, 0) == (0 if item.second.revoking else 1)

@@ -32,7 +32,7 @@ ctypedef struct LeaseEvent:
 
 # REC_NONE: no such lease.
 cdef int lease_get(const kv_store *ops, void *txn, int64_t id, Lease *lease) noexcept nogil
-cdef int lease_put(const Writer *w, int64_t id, const Lease *lease) noexcept nogil
+cdef int lease_put(const Writer *writer, int64_t id, const Lease *lease) noexcept nogil
 cdef int decode_lease_record(kv_slice key, kv_slice value, int64_t *id,
                              Lease *lease) noexcept nogil
 
@@ -53,9 +53,10 @@ cdef int lease_keys(const kv_store *ops, void *txn, int64_t id, kv_buf *keys, kv
 
 # These execute a request and append a LeaseEvent to `events` for each lease that changed. They
 # return CODE_*; a refused request writes nothing.
-cdef int lease_grant(Writer *w, uint64_t index, int64_t id, int64_t ttl,
+cdef int lease_grant(Writer *writer, uint64_t index, int64_t id, int64_t ttl,
                      kv_buf *events) except -1 nogil
 # Deletes all attached keys in one revision, which the caller ends (writer_end).
-cdef int lease_revoke(Writer *w, uint64_t index, int64_t id, kv_buf *events) except -1 nogil
+cdef int lease_revoke(Writer *writer, uint64_t index, int64_t id, kv_buf *events) except -1 nogil
 # `body` is a checked LeaseCheckpointRequest. Unknown leases are skipped.
-cdef int lease_checkpoint(Writer *w, uint64_t index, kv_slice body, kv_buf *events) except -1 nogil
+cdef int lease_checkpoint(Writer *writer, uint64_t index, kv_slice body,
+                          kv_buf *events) except -1 nogil

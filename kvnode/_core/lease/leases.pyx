@@ -75,7 +75,7 @@ cdef int lease_get(const kv_store *ops, void *txn, int64_t id, Lease *lease) noe
     return ops.get(txn, TREE_LEASES, key, &value) or decode_lease_record(key, value, &id, lease)
 
 
-cdef int lease_put(const Writer *w, int64_t id, const Lease *lease) noexcept nogil:
+cdef int lease_put(const Writer *writer, int64_t id, const Lease *lease) noexcept nogil:
     cdef uint8_t value[LEASE_BYTES]
     cdef uint8_t space[8]
     cdef kv_slice key = id_key(space, id)
@@ -84,7 +84,7 @@ cdef int lease_put(const Writer *w, int64_t id, const Lease *lease) noexcept nog
     kv_store_u64(value + 8, <uint64_t>lease.ttl)
     kv_store_u64(value + 16, <uint64_t>lease.remaining)
     kv_store_u32(value, lease_crc(space, value))
-    return w.ops.put(w.txn, TREE_LEASES, key, kv_slice(&value[0], LEASE_BYTES))
+    return writer.ops.put(writer.txn, TREE_LEASES, key, kv_slice(&value[0], LEASE_BYTES))
 
 
 # --- attached keys --------------------------------------------------------------------------------
@@ -145,47 +145,49 @@ cdef int add_event(kv_buf *events, LeaseEvent event) except -1 nogil:
     check_memory(events.err)
 
 
-cdef int lease_grant(Writer *w, uint64_t index, int64_t id, int64_t ttl,
+cdef int lease_grant(Writer *writer, uint64_t index, int64_t id, int64_t ttl,
                      kv_buf *events) except -1 nogil:
     cdef Lease lease
     if id == 0:
         return CODE_LEASE_NOT_FOUND         # in etcd, 0 means "no lease"
     if ttl > lease_ttl_max():
         return CODE_LEASE_TTL_TOO_LARGE
-    if exists(lease_get(w.ops, w.txn, id, &lease)):
+    if exists(lease_get(writer.ops, writer.txn, id, &lease)):
         return CODE_LEASE_EXIST
     lease = Lease(ttl, 0)
-    must(lease_put(w, id, &lease))
-    fold_event(&w.hash, EVENT_LEASE_GRANT, id, ttl, 0, NULL, 0)
+    must(lease_put(writer, id, &lease))
+    fold_event(&writer.hash, EVENT_LEASE_GRANT, id, ttl, 0, NULL, 0)
     add_event(events, LeaseEvent(index, id, ttl, 0, LEASE_GRANTED))
     return CODE_OK
 
 
-cdef int lease_revoke(Writer *w, uint64_t index, int64_t id, kv_buf *events) except -1 nogil:
+cdef int lease_revoke(Writer *writer, uint64_t index, int64_t id, kv_buf *events) except -1 nogil:
     cdef uint8_t space[8]
     cdef uint64_t count
     cdef Lease lease
-    if not exists(lease_get(w.ops, w.txn, id, &lease)):
+    if not exists(lease_get(writer.ops, writer.txn, id, &lease)):
         return CODE_LEASE_NOT_FOUND
-    kv_buf_clear(&w.keys)
-    must(lease_keys(w.ops, w.txn, id, &w.keys, &w.value, &count))
-    delete_keys(w)
-    must(w.ops.delete(w.txn, TREE_LEASES, id_key(space, id)))
-    fold_event(&w.hash, EVENT_LEASE_REVOKE, id, count, 0, NULL, 0)
+    kv_buf_clear(&writer.keys)
+    must(lease_keys(writer.ops, writer.txn, id, &writer.keys, &writer.value, &count))
+    delete_keys(writer)
+    must(writer.ops.delete(writer.txn, TREE_LEASES, id_key(space, id)))
+    fold_event(&writer.hash, EVENT_LEASE_REVOKE, id, count, 0, NULL, 0)
     add_event(events, LeaseEvent(index, id, lease.ttl, count, LEASE_REVOKED))
     return CODE_OK
 
 
-cdef int lease_checkpoint(Writer *w, uint64_t index, kv_slice body, kv_buf *events) except -1 nogil:
-    cdef LeaseCheckpoint c
+cdef int lease_checkpoint(Writer *writer, uint64_t index, kv_slice body,
+                          kv_buf *events) except -1 nogil:
+    cdef LeaseCheckpoint checkpoint
     cdef Lease lease
-    cdef kv_rd r
-    kv_rd_init(&r, body.p, body.n)
-    while next_checkpoint(&r, &c) == 1:
-        if not exists(lease_get(w.ops, w.txn, c.id, &lease)):
+    cdef kv_rd reader
+    kv_rd_init(&reader, body.p, body.n)
+    while next_checkpoint(&reader, &checkpoint) == 1:
+        if not exists(lease_get(writer.ops, writer.txn, checkpoint.id, &lease)):
             continue
-        lease.remaining = c.remaining if 0 <= c.remaining < lease.ttl else 0
-        must(lease_put(w, c.id, &lease))
-        fold_event(&w.hash, EVENT_LEASE_CHECKPOINT, c.id, lease.remaining, 0, NULL, 0)
-        add_event(events, LeaseEvent(index, c.id, lease.ttl, lease.remaining, LEASE_CHECKPOINTED))
+        lease.remaining = checkpoint.remaining if 0 <= checkpoint.remaining < lease.ttl else 0
+        must(lease_put(writer, checkpoint.id, &lease))
+        fold_event(&writer.hash, EVENT_LEASE_CHECKPOINT, checkpoint.id, lease.remaining, 0, NULL, 0)
+        add_event(events,
+                  LeaseEvent(index, checkpoint.id, lease.ttl, lease.remaining, LEASE_CHECKPOINTED))
     return CODE_OK

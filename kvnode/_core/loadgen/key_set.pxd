@@ -21,31 +21,31 @@ cdef struct Record:
 
 cdef inline Record decode_record(kv_slice key_value) noexcept:
     cdef Record record = Record(kv_slice(NULL, 0), kv_slice(NULL, 0), 0, 0, 0, 0)
-    cdef Fields f = fields_of(key_value.p, key_value.n)
-    while next_field(&f):
-        read_bytes(&f, 1, &record.key)
-        read_int(&f, 2, &record.created)
-        read_int(&f, 3, &record.revision)
-        read_int(&f, 4, &record.version)
-        read_bytes(&f, 5, &record.value)
-        read_int(&f, 6, &record.lease)
+    cdef Fields fields = fields_of(key_value.p, key_value.n)
+    while next_field(&fields):
+        read_bytes(&fields, 1, &record.key)
+        read_int(&fields, 2, &record.created)
+        read_int(&fields, 3, &record.revision)
+        read_int(&fields, 4, &record.version)
+        read_bytes(&fields, 5, &record.value)
+        read_int(&fields, 6, &record.lease)
     return record
 
 
 cdef inline kv_slice bytes_at(kv_slice message, int number) noexcept:
     """Returns a field of a message. Its pointer is NULL if the field is absent."""
     cdef kv_slice found = kv_slice(NULL, 0)
-    cdef Fields f = fields_of(message.p, message.n)
-    while found.p == NULL and next_field(&f):
-        read_bytes(&f, number, &found)
+    cdef Fields fields = fields_of(message.p, message.n)
+    while found.p == NULL and next_field(&fields):
+        read_bytes(&fields, number, &found)
     return found
 
 
 cdef inline int64_t int_at(kv_slice message, int number) noexcept:
     cdef int64_t found = 0
-    cdef Fields f = fields_of(message.p, message.n)
-    while not found and next_field(&f):
-        read_int(&f, number, &found)
+    cdef Fields fields = fields_of(message.p, message.n)
+    while not found and next_field(&fields):
+        read_int(&fields, number, &found)
     return found
 
 

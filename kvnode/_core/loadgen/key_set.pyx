@@ -78,13 +78,13 @@ cdef class KeySet:
 
     def adopt(self, responses):
         """Takes over an earlier run's keys from RangeResponses. Returns whether none is missing."""
-        cdef Fields f
+        cdef Fields fields
         cdef Record record
         cdef int64_t index
         for response in responses:
-            f = fields_of(<bytes?> response, len(response))
-            while next_repeated(&f, FIELD_RANGE_RESPONSE_KVS):
-                record = decode_record(f.data)
+            fields = fields_of(<bytes?> response, len(response))
+            while next_repeated(&fields, FIELD_RANGE_RESPONSE_KVS):
+                record = decode_record(fields.data)
                 index = self.index_of(record.key)
                 if index >= 0:
                     self.on_change(index, record.revision, self.stamp_of(record.value) or 1)
@@ -98,7 +98,7 @@ cdef class KeySet:
 
         Returns what is wrong, or None.
         """
-        cdef Fields f
+        cdef Fields fields
         cdef Record record
         cdef Fact fact
         cdef int64_t count = 0, revision = 0
@@ -106,11 +106,11 @@ cdef class KeySet:
             revision = header_revision(whole(response))
             if revision < self.history.revision:
                 return OLD_READ
-            f = fields_of(<bytes?> response, len(response))
-            while next_repeated(&f, FIELD_RANGE_RESPONSE_KVS):
-                record = decode_record(f.data)
+            fields = fields_of(<bytes?> response, len(response))
+            while next_repeated(&fields, FIELD_RANGE_RESPONSE_KVS):
+                record = decode_record(fields.data)
                 fact = self.fact_of(record)
-                if problem := (self.check_record(record, fact.index, revision, False)
+                if problem := (self.check_record(record, fact.index, revision, keys_only=False)
                                or self.model.check_key(fact, revision)):
                     return problem
                 count += 1

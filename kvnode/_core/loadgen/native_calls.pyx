@@ -101,16 +101,16 @@ cdef class NativeCalls:
 
     def receive(self, bytes message not None, list events not None):
         """Appends the events of a RESPONSES message. Errors: ValueError if it is malformed."""
-        cdef kv_rd r
+        cdef kv_rd reader
         cdef const ResponseHead *head
         cdef const uint8_t *body
         cdef Call call
-        kv_rd_init(&r, <const char *> message, len(message))
-        kv_get_bytes(&r, HEADER_BYTES)
-        while kv_rd_left(&r):
-            head = <const ResponseHead *> kv_get_bytes(&r, RESPONSE_BYTES)
-            body = kv_get_bytes(&r, 0 if r.bad else head.size)
-            call = None if r.bad else self.calls.get(head.id)
+        kv_rd_init(&reader, <const char *> message, len(message))
+        kv_get_bytes(&reader, HEADER_BYTES)
+        while kv_rd_left(&reader):
+            head = <const ResponseHead *> kv_get_bytes(&reader, RESPONSE_BYTES)
+            body = kv_get_bytes(&reader, 0 if reader.bad else head.size)
+            call = None if reader.bad else self.calls.get(head.id)
             if call is None:
                 raise ValueError("the server sent a malformed response")
             payload = <bytes> body[:head.size]

@@ -78,9 +78,9 @@ cdef void move_operation(kv_buf *body, uint8_t branch, uint8_t tag, kv_buf *part
 
 
 cdef int64_t count_records(kv_slice response) noexcept:
-    cdef Fields f = fields_of(response.p, response.n)
+    cdef Fields fields = fields_of(response.p, response.n)
     cdef int64_t count = 0
-    while next_repeated(&f, FIELD_RANGE_RESPONSE_KVS):
+    while next_repeated(&fields, FIELD_RANGE_RESPONSE_KVS):
         count += 1
     return count
 
@@ -280,7 +280,8 @@ cdef class Request:
                 self.keys.model.add_unknown(index, self.action == DELETE, 1)
 
     cdef int on_lease(self, kv_slice response) except -1:
-        cdef int64_t lease = int_at(response, FIELD_LEASE_GRANT_RESPONSE_ID), seconds = int_at(response, FIELD_LEASE_GRANT_RESPONSE_TTL)
+        cdef int64_t lease = int_at(response, FIELD_LEASE_GRANT_RESPONSE_ID)
+        cdef int64_t seconds = int_at(response, FIELD_LEASE_GRANT_RESPONSE_TTL)
         if self.keys.verify:
             self.keys.history.checked.leases += 1
         if self.action == GRANT:
@@ -312,7 +313,8 @@ cdef class Request:
             return self.wrong(problem)
         self.probing = False
         if compares and not int_at(response, FIELD_TXN_RESPONSE_SUCCEEDED):
-            otherwise = bytes_at(bytes_at(response, FIELD_TXN_RESPONSE_RESPONSES), FIELD_RESPONSE_OP_RESPONSE_RANGE)
+            otherwise = bytes_at(bytes_at(response, FIELD_TXN_RESPONSE_RESPONSES),
+                                 FIELD_RESPONSE_OP_RESPONSE_RANGE)
             self.revision = decode_record(bytes_at(otherwise, FIELD_RANGE_RESPONSE_KVS)).revision
             return NEXT_STEP if probed else CONFLICT
         if self.action == DELETE and not self.revision:
@@ -322,12 +324,12 @@ cdef class Request:
         return DONE
 
     cdef int on_range(self, kv_slice response) except -1:
-        cdef Fields f = fields_of(response.p, response.n)
+        cdef Fields fields = fields_of(response.p, response.n)
         cdef kv_slice key, last = kv_slice(NULL, 0)
         self.key_count = 0
-        while next_repeated(&f, FIELD_RANGE_RESPONSE_KVS):
+        while next_repeated(&fields, FIELD_RANGE_RESPONSE_KVS):
             self.key_count += 1
-            last = f.data
+            last = fields.data
         if self.keys.verify:
             self.keys.history.checked.reads += 1
             if problem := self.check_range(response, header_revision(response), self.key_count):
@@ -347,7 +349,7 @@ cdef class Request:
     # --- checks: each returns what is wrong, or None ----------------------------------------------
 
     cdef str check_write(self, kv_slice response):
-        cdef Fields f = fields_of(response.p, response.n)
+        cdef Fields fields = fields_of(response.p, response.n)
         cdef int64_t results = 0, revision = header_revision(response)
         cdef bint succeeded = self.action == PUT or int_at(response, FIELD_TXN_RESPONSE_SUCCEEDED)
         cdef int tag = OP_RANGE
@@ -357,8 +359,8 @@ cdef class Request:
         cdef bint changes = self.action != DELETE or self.revision != 0
         self.keys.history.checked.writes += 1
         if self.action != PUT:
-            while next_repeated(&f, FIELD_TXN_RESPONSE_RESPONSES):
-                result = bytes_at(f.data, tag >> 3)     # ResponseOp has the tags of RequestOp
+            while next_repeated(&fields, FIELD_TXN_RESPONSE_RESPONSES):
+                result = bytes_at(fields.data, tag >> 3)     # ResponseOp has the tags of RequestOp
                 if result.p == NULL:
                     return WRONG_RESULTS
                 if header_revision(result) not in (0, revision):
@@ -373,7 +375,8 @@ cdef class Request:
             return self.check_range(result, revision, count_records(result))
         if self.probing and self.revision:
             return FALSE_COMPARISON
-        if self.action == DELETE and int_at(result, FIELD_DELETE_RANGE_RESPONSE_DELETED) != (1 if changes else 0):
+        if (self.action == DELETE
+                and int_at(result, FIELD_DELETE_RANGE_RESPONSE_DELETED) != (1 if changes else 0)):
             return "a delete reports the wrong number of keys"
         if revision < self.ticket.revision + (1 if changes else 0):
             return "a write is not newer than an earlier response"
@@ -414,14 +417,14 @@ cdef class Request:
 
     cdef str check_records(self, kv_slice response, int64_t revision, int64_t returned):
         cdef KeySet keys = self.keys
-        cdef Fields f = fields_of(response.p, response.n)
+        cdef Fields fields = fields_of(response.p, response.n)
         cdef Record record
         cdef kv_slice previous = kv_slice(NULL, 0)
         cdef Read read = new_read(returned)
         cdef int64_t i, index
         for i in range(returned):
-            next_repeated(&f, FIELD_RANGE_RESPONSE_KVS)
-            record = decode_record(f.data)
+            next_repeated(&fields, FIELD_RANGE_RESPONSE_KVS)
+            record = decode_record(fields.data)
             read.facts[i] = keys.fact_of(record)
             index = read.facts[i].index
             if problem := keys.check_record(record, index, revision, self.template.keys_only):

@@ -261,18 +261,19 @@ cdef class WatchStream:
         self.compacted = max(self.compacted, compacted)
 
     cdef int on_events(self, Watch watch, kv_slice response, int64_t now) except -1:
-        cdef Fields f = fields_of(response.p, response.n)
+        cdef Fields fields = fields_of(response.p, response.n)
         cdef kv_slice last = kv_slice(NULL, 0)
         cdef int64_t stamp = 0, count = 0
         self.earlier = watch.seen
-        while next_repeated(&f, FIELD_WATCH_RESPONSE_EVENTS):
-            last = f.data
+        while next_repeated(&fields, FIELD_WATCH_RESPONSE_EVENTS):
+            last = fields.data
             stamp = stamp or self.keys.stamp_of(decode_record(bytes_at(last, FIELD_EVENT_KV)).value)
             count += 1
             if self.keys.verify:
                 self.check_event(&watch.seen, last)
         watch.seen.changes += count
-        watch.seen.revision = watch.seen.last_revision = decode_record(bytes_at(last, FIELD_EVENT_KV)).revision
+        watch.seen.revision = watch.seen.last_revision = decode_record(
+            bytes_at(last, FIELD_EVENT_KV)).revision
         if self.keys.verify:
             self.keys.history.checked.events += count
             if not watch.created:

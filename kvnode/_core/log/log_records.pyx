@@ -174,19 +174,19 @@ cdef class EntryTable:
 
     def term(self, uint64_t index):
         """Return the term of a live entry or of entry `first` - 1, or None if it is unknown."""
-        cdef row_t *r = self.at(index)
-        if r != NULL:
-            return r.term
+        cdef row_t *row = self.at(index)
+        if row != NULL:
+            return row.term
         if index + 1 == self.first and (self.before_term or index == 0):
             return self.before_term
         return None
 
     def locate(self, uint64_t index):
         """Return (segment, offset, length, entry type) of a live entry, or None."""
-        cdef row_t *r = self.at(index)
-        if r == NULL:
+        cdef row_t *row = self.at(index)
+        if row == NULL:
             return None
-        return r.segment, <uint64_t>r.offset8 << 3, r.length, r.kind
+        return row.segment, <uint64_t>row.offset8 << 3, row.length, row.kind
 
     def span(self, uint64_t lo, uint64_t hi, uint64_t bytes_max):
         """Plan one read for the entries lo..end-1. Return (segment, offset, size, end), or None.
@@ -216,8 +216,8 @@ cdef class EntryTable:
         """Remove the entries below `first`, but remember the term of the last one removed."""
         if first <= self.first:
             return
-        cdef row_t *r = self.at(first - 1)
-        self.before_term = r.term if r != NULL else 0
+        cdef row_t *row = self.at(first - 1)
+        self.before_term = row.term if row != NULL else 0
         if first - self.first >= self.count:
             self.count = 0
             self.start = 0
@@ -481,20 +481,20 @@ def read_entries(const uint8_t[::1] data not None, uint64_t base, uint32_t seed,
     Raises CorruptionError if the bytes are not the records that the table describes.
     """
     cdef uint64_t i, off
-    cdef row_t *r
+    cdef row_t *row
     cdef const uint8_t *h
     cdef size_t n = data.shape[0], size
     cdef list out = []
     for i in range(lo, hi):
-        r = table.at(i)
-        assert r != NULL, f"entry {i} is not in the log"
-        off = (<uint64_t>r.offset8 << 3) - base
-        size = HEADER_BYTES + padded(r.length)
+        row = table.at(i)
+        assert row != NULL, f"entry {i} is not in the log"
+        off = (<uint64_t>row.offset8 << 3) - base
+        size = HEADER_BYTES + padded(row.length)
         if off > n or size > n - off:
             raise CorruptionError(f"entry {i} is truncated; {ADVICE}", path, base + off)
         h = &data[off]
-        if not header_intact(h, seed) or kv_load_u64(h + 24) != i or kv_load_u64(h + 32) != r.term \
-                or kv_load_u32(h + 12) != r.length or not data_intact(h, size):
+        if (not header_intact(h, seed) or kv_load_u64(h + 24) != i or kv_load_u64(h + 32)
+                != row.term or kv_load_u32(h + 12) != row.length or not data_intact(h, size)):
             raise CorruptionError(f"entry {i} is damaged; {ADVICE}", path, base + off)
-        out.append((i, r.term, h[19], (<const char *>h + HEADER_BYTES)[:r.length]))
+        out.append((i, row.term, h[19], (<const char *>h + HEADER_BYTES)[:row.length]))
     return out

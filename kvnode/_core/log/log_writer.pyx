@@ -86,31 +86,31 @@ cdef struct state_t:
     const char *failed_in
 
 
-cdef int fail(state_t *s, const char *call) noexcept nogil:
+cdef int fail(state_t *state, const char *call) noexcept nogil:
     """Record errno as the writer's failure, and return -1."""
     cdef int code = errno
-    pthread_mutex_lock(&s.lock)
-    s.failed_in = call
-    s.failed = code or EIO
-    pthread_mutex_unlock(&s.lock)
+    pthread_mutex_lock(&state.lock)
+    state.failed_in = call
+    state.failed = code or EIO
+    pthread_mutex_unlock(&state.lock)
     return -1
 
 
-cdef void wake_caller(state_t *s) noexcept nogil:
+cdef void wake_caller(state_t *state) noexcept nogil:
     cdef uint64_t one = 1
-    pthread_mutex_lock(&s.lock)
-    s.wakeups += 1
-    pthread_mutex_unlock(&s.lock)
-    write(s.event_fd, &one, 8)
+    pthread_mutex_lock(&state.lock)
+    state.wakeups += 1
+    pthread_mutex_unlock(&state.lock)
+    write(state.event_fd, &one, 8)
 
 
-cdef void set_due(state_t *s, uint64_t due_ns) noexcept nogil:
-    pthread_mutex_lock(&s.lock)
-    s.due_ns = due_ns
-    pthread_mutex_unlock(&s.lock)
+cdef void set_due(state_t *state, uint64_t due_ns) noexcept nogil:
+    pthread_mutex_lock(&state.lock)
+    state.due_ns = due_ns
+    pthread_mutex_unlock(&state.lock)
 
 
-cdef int write_some(state_t *s, op_t *ops, size_t n, size_t skip, size_t size) noexcept nogil:
+cdef int write_some(state_t *state, op_t *ops, size_t n, size_t skip, size_t size) noexcept nogil:
     """Write up to `size` bytes of the buffers, after the first `skip`, joining adjacent ones.
 
     Return the number of bytes written, or -1.
@@ -131,12 +131,12 @@ cdef int write_some(state_t *s, op_t *ops, size_t n, size_t skip, size_t size) n
         k += 1
     cdef ssize_t got = pwritev(ops[0].fd, iov, k, offset)
     if got < 0:
-        return 0 if errno == EINTR else fail(s, "pwritev")
+        return 0 if errno == EINTR else fail(state, "pwritev")
     WAL_BYTES.add(<uint64_t>got)
     return <int>got
 
 
-cdef int write_and_sync(state_t *s, op_t *ops, size_t n) noexcept nogil:
+cdef int write_and_sync(state_t *state, op_t *ops, size_t n) noexcept nogil:
     """Write buffers to one file, and sync it after each part. Return 0 or -1."""
     cdef size_t i, part_end, at = 0, total = 0
     cdef uint64_t written, now = meter_now_ns()
@@ -145,84 +145,84 @@ cdef int write_and_sync(state_t *s, op_t *ops, size_t n) noexcept nogil:
         total += ops[i].n
     while at < total:
         part_end = min(total, at + PART_BYTES)
-        set_due(s, now + (part_end - at) * NS_PER_BYTE)
+        set_due(state, now + (part_end - at) * NS_PER_BYTE)
         # Resume after a short write. If the disk is full, the next call fails with ENOSPC.
         while at < part_end:
-            got = write_some(s, ops, n, at, part_end - at)
+            got = write_some(state, ops, n, at, part_end - at)
             if got < 0:
                 return -1
             at += got
         written = meter_now_ns()
         WAL_WRITE_TIME.observe(written - now)
         if fdatasync(ops[0].fd) != 0:
-            return fail(s, "fdatasync")
+            return fail(state, "fdatasync")
         now = meter_now_ns()
         WAL_FSYNC_TIME.observe(now - written)
-    set_due(s, now)
+    set_due(state, now)
     return 0
 
 
-cdef int write_mark(state_t *s, op_t *last) noexcept nogil:
+cdef int write_mark(state_t *state, op_t *last) noexcept nogil:
     """Write the durable mark unless newer writes are queued (invariant 4). Return 0 or -1."""
-    pthread_mutex_lock(&s.lock)
-    cdef bint newer = s.inbox.n != 0
-    pthread_mutex_unlock(&s.lock)
+    pthread_mutex_lock(&state.lock)
+    cdef bint newer = state.inbox.n != 0
+    pthread_mutex_unlock(&state.lock)
     if newer or last.tail == 0:
         return 0
     cdef iovec iov = iovec(<void *>(last.p + last.n), last.tail)
     # A short write is harmless, because recovery also works without the mark.
     while pwritev(last.fd, &iov, 1, last.offset + <int64_t>last.n) < 0:
         if errno != EINTR:
-            return fail(s, "pwritev of the durable mark")
+            return fail(state, "pwritev of the durable mark")
     return 0
 
 
-cdef int run_group(state_t *s, op_t *ops, size_t n, bint notify) noexcept nogil:
+cdef int run_group(state_t *state, op_t *ops, size_t n, bint notify) noexcept nogil:
     """Execute the operations in order and finish their tickets. Return 0 or -1."""
     cdef size_t i = 0, k
     while i < n:
         k = 1
         if ops[i].p == NULL:
             if rename(ops[i].src, ops[i].dst) != 0:
-                return fail(s, "rename")
+                return fail(state, "rename")
             if fsync(ops[i].fd) != 0:
-                return fail(s, "fsync of the folder")
+                return fail(state, "fsync of the folder")
         else:
             while i + k < n and ops[i + k].p != NULL and ops[i + k].fd == ops[i].fd:
                 k += 1
-            if write_and_sync(s, ops + i, k) != 0:
+            if write_and_sync(state, ops + i, k) != 0:
                 return -1
-            if i + k == n and write_mark(s, ops + (n - 1)) != 0:
+            if i + k == n and write_mark(state, ops + (n - 1)) != 0:
                 return -1
         i += k
-        pthread_mutex_lock(&s.lock)
-        s.done = ops[i - 1].ticket
-        pthread_mutex_unlock(&s.lock)
+        pthread_mutex_lock(&state.lock)
+        state.done = ops[i - 1].ticket
+        pthread_mutex_unlock(&state.lock)
         if notify:
-            wake_caller(s)
+            wake_caller(state)
     return 0
 
 
 cdef void *run(void *arg) noexcept nogil:
-    cdef state_t *s = <state_t *>arg
+    cdef state_t *state = <state_t *>arg
     while True:
-        pthread_mutex_lock(&s.lock)
-        while s.inbox.n == 0 and not s.stop:
-            pthread_cond_wait(&s.wake, &s.lock)
-        s.group, s.inbox = s.inbox, s.group
-        kv_buf_clear(&s.inbox)
-        pthread_mutex_unlock(&s.lock)
-        if s.group.n == 0:
+        pthread_mutex_lock(&state.lock)
+        while state.inbox.n == 0 and not state.stop:
+            pthread_cond_wait(&state.wake, &state.lock)
+        state.group, state.inbox = state.inbox, state.group
+        kv_buf_clear(&state.inbox)
+        pthread_mutex_unlock(&state.lock)
+        if state.group.n == 0:
             return NULL
-        if run_group(s, <op_t *>s.group.p, s.group.n // sizeof(op_t), True) != 0:
-            wake_caller(s)
+        if run_group(state, <op_t *>state.group.p, state.group.n // sizeof(op_t), notify=True) != 0:
+            wake_caller(state)
             return NULL
 
 
 cdef class LogWriter:
     """Owns one writer thread. Only one Python thread may use it."""
 
-    cdef state_t s
+    cdef state_t state
     cdef pthread_t thread
     cdef bint running
     cdef uint64_t ticket    # the last one submitted
@@ -230,35 +230,35 @@ cdef class LogWriter:
     cdef object held        # (ticket, objects that the thread still reads, submit time in ns)
 
     def __cinit__(self):
-        pthread_mutex_init(&self.s.lock, NULL)
-        pthread_cond_init(&self.s.wake, NULL)
+        pthread_mutex_init(&self.state.lock, NULL)
+        pthread_cond_init(&self.state.wake, NULL)
         self.held = deque()
-        self.s.event_fd = os.eventfd(0, os.EFD_NONBLOCK | os.EFD_CLOEXEC)
-        self.running = start_thread(&self.thread, run, &self.s) == 0
+        self.state.event_fd = os.eventfd(0, os.EFD_NONBLOCK | os.EFD_CLOEXEC)
+        self.running = start_thread(&self.thread, run, &self.state) == 0
         if not self.running:
             raise DiskError("can't start the log's writer thread: the thread limit is reached")
 
     def __dealloc__(self):
         self._stop()
-        pthread_cond_destroy(&self.s.wake)
-        pthread_mutex_destroy(&self.s.lock)
-        kv_buf_free(&self.s.inbox)
-        kv_buf_free(&self.s.group)
+        pthread_cond_destroy(&self.state.wake)
+        pthread_mutex_destroy(&self.state.lock)
+        kv_buf_free(&self.state.inbox)
+        kv_buf_free(&self.state.group)
 
     cdef void _stop(self) noexcept:
         if self.running:
             self.running = False
             with nogil:
-                pthread_mutex_lock(&self.s.lock)
-                self.s.stop = True
-                pthread_cond_signal(&self.s.wake)
-                pthread_mutex_unlock(&self.s.lock)
+                pthread_mutex_lock(&self.state.lock)
+                self.state.stop = True
+                pthread_cond_signal(&self.state.wake)
+                pthread_mutex_unlock(&self.state.lock)
                 pthread_join(self.thread, NULL)
 
     cdef uint64_t _done(self) noexcept:
-        pthread_mutex_lock(&self.s.lock)
-        cdef uint64_t done = self.s.done
-        pthread_mutex_unlock(&self.s.lock)
+        pthread_mutex_lock(&self.state.lock)
+        cdef uint64_t done = self.state.done
+        pthread_mutex_unlock(&self.state.lock)
         return done
 
     cdef uint64_t _submit(self, op_t *op, owner, bint here) except 0:
@@ -269,16 +269,16 @@ cdef class LogWriter:
         op.ticket = self.ticket + 1
         if here and self._done() == self.ticket:    # a failed ticket is never done
             with nogil:
-                run_group(&self.s, op, 1, False)
+                run_group(&self.state, op, 1, notify=False)
         else:
             self.held.append((op.ticket, owner, meter_now_ns()))
             with nogil:
-                pthread_mutex_lock(&self.s.lock)
-                slot = <op_t *>kv_buf_grow(&self.s.inbox, sizeof(op_t))
+                pthread_mutex_lock(&self.state.lock)
+                slot = <op_t *>kv_buf_grow(&self.state.inbox, sizeof(op_t))
                 if slot != NULL:
                     slot[0] = op[0]
-                    pthread_cond_signal(&self.s.wake)
-                pthread_mutex_unlock(&self.s.lock)
+                    pthread_cond_signal(&self.state.wake)
+                pthread_mutex_unlock(&self.state.lock)
             if slot == NULL:
                 raise MemoryError
         self.ticket = op.ticket
@@ -303,20 +303,20 @@ cdef class LogWriter:
         """Queue a rename and a sync of `folder`, after all earlier writes. Return the ticket."""
         cdef bytes old = os.fsencode(src), new = os.fsencode(dst)
         cdef op_t op = op_t(0, folder, NULL, 0, 0, 0, old, new)
-        return self._submit(&op, (old, new), False)
+        return self._submit(&op, (old, new), here=False)
 
     def fileno(self):
         """Return the eventfd that becomes readable when a ticket finishes or the writer fails."""
-        return self.s.event_fd
+        return self.state.event_fd
 
     def completed(self):
         """Return the highest finished ticket. Also clear the eventfd and release old buffers."""
         cdef uint64_t count = 0
-        pthread_mutex_lock(&self.s.lock)
-        cdef bint was_woken = self.s.wakeups != self.wakeups_read
-        pthread_mutex_unlock(&self.s.lock)
+        pthread_mutex_lock(&self.state.lock)
+        cdef bint was_woken = self.state.wakeups != self.wakeups_read
+        pthread_mutex_unlock(&self.state.lock)
         if was_woken and self.running:
-            read(self.s.event_fd, &count, 8)
+            read(self.state.event_fd, &count, 8)
             self.wakeups_read += count
         cdef uint64_t done = self._done()
         while self.held and self.held[0][0] <= done:
@@ -326,19 +326,19 @@ cdef class LogWriter:
     @property
     def error(self):
         """(errno, text) of the failure that stopped the writer, or None."""
-        pthread_mutex_lock(&self.s.lock)
-        cdef int code = self.s.failed
-        pthread_mutex_unlock(&self.s.lock)
-        return (code, f"{self.s.failed_in.decode()}: {os.strerror(code)}") if code else None
+        pthread_mutex_lock(&self.state.lock)
+        cdef int code = self.state.failed
+        pthread_mutex_unlock(&self.state.lock)
+        return (code, f"{self.state.failed_in.decode()}: {os.strerror(code)}") if code else None
 
     def stalled_us(self):
         """Return the microseconds by which the current write is overdue, or 0.
 
         Each part has the time that the slowest disk would need for its bytes.
         """
-        pthread_mutex_lock(&self.s.lock)
-        cdef uint64_t done = self.s.done, due_ns = self.s.due_ns
-        pthread_mutex_unlock(&self.s.lock)
+        pthread_mutex_lock(&self.state.lock)
+        cdef uint64_t done = self.state.done, due_ns = self.state.due_ns
+        pthread_mutex_unlock(&self.state.lock)
         for ticket, _, since in self.held:
             if ticket > done:
                 return max(0, meter_now_ns() - max(since, due_ns)) // 1000
@@ -352,5 +352,5 @@ cdef class LogWriter:
         if self.running:
             self._stop()
             self.held.clear()
-            os.close(self.s.event_fd)
-            self.s.event_fd = -1
+            os.close(self.state.event_fd)
+            self.state.event_fd = -1

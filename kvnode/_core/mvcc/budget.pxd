@@ -53,34 +53,35 @@ cdef inline uint64_t step_cost(const IndexIter *it, int64_t compacted) noexcept 
         return 0
     return read_cost(it.key.n) if it.key.n > SHORT_KEY_MAX else COST_VISIT
 
-cdef inline uint64_t work_limit(const Budget *b) noexcept nogil:
-    return b.work_max // WRITELESS_PART if b.writeless else b.work_max
+cdef inline uint64_t work_limit(const Budget *budget) noexcept nogil:
+    return budget.work_max // WRITELESS_PART if budget.writeless else budget.work_max
 
-cdef inline bint is_readers_batch(const Budget *b) noexcept nogil:
-    return b.writeless and b.shared
+cdef inline bint is_readers_batch(const Budget *budget) noexcept nogil:
+    return budget.writeless and budget.shared
 
-cdef inline uint64_t scan_limit(const Budget *b) noexcept nogil:
+cdef inline uint64_t scan_limit(const Budget *budget) noexcept nogil:
     """Returns the work at which any operation is sure to be refused, or 0 if it may be free."""
-    if b.work_max == 0 or not is_readers_batch(b):
+    if budget.work_max == 0 or not is_readers_batch(budget):
         return 0
-    return work_limit(b) + 1
+    return work_limit(budget) + 1
 
-cdef inline bint exhausted(const Budget *b) noexcept nogil:
-    return b.work_max != 0 and b.work - b.largest > work_limit(b)
+cdef inline bint exhausted(const Budget *budget) noexcept nogil:
+    return budget.work_max != 0 and budget.work - budget.largest > work_limit(budget)
 
 # Starts a request.
-cdef void reset_work(Budget *b) noexcept nogil
+cdef void reset_work(Budget *budget) noexcept nogil
 # Counts the work of one operation. Returns CODE_OK or CODE_TOO_MUCH_WORK.
-cdef int charge_work(Budget *b, uint64_t work) noexcept nogil
+cdef int charge_work(Budget *budget, uint64_t work) noexcept nogil
 # The same for work that is never free, because it takes far more than one pass over the keys.
-cdef int charge_fully(Budget *b, uint64_t work) noexcept nogil
+cdef int charge_fully(Budget *budget, uint64_t work) noexcept nogil
 # Counts logical bytes, or returns CODE_NO_SPACE. This must be the last check before the writes.
-cdef int charge_space(Budget *b, uint64_t size) noexcept nogil
+cdef int charge_space(Budget *budget, uint64_t size) noexcept nogil
 # Checks a put against the state, charges its work, and adds its logical bytes to *stored.
-cdef int admit_put(Writer *w, Budget *b, const PutReq *r, uint64_t *stored) except -1 nogil
+cdef int admit_put(Writer *writer, Budget *budget, const PutReq *request,
+                   uint64_t *stored) except -1 nogil
 
 # These measure a checked operation against the current state, without executing it.
-cdef int measure_put(Writer *w, const PutReq *r, PutCost *cost) except -1 nogil
-cdef int64_t delete_cost(Writer *w, const DeleteReq *r) except -1 nogil
+cdef int measure_put(Writer *writer, const PutReq *request, PutCost *cost) except -1 nogil
+cdef int64_t delete_cost(Writer *writer, const DeleteReq *request) except -1 nogil
 # It stops early above work_max, unless that is 0.
-cdef int64_t range_cost(Writer *w, const RangeReq *r, uint64_t work_max) except -1 nogil
+cdef int64_t range_cost(Writer *writer, const RangeReq *request, uint64_t work_max) except -1 nogil

@@ -23,107 +23,110 @@ from kvnode._core.mvcc.writer cimport put_prepare, writer_scan
 from kvnode._core.shared.codes cimport CODE_NO_SPACE, CODE_OK, CODE_TOO_MUCH_WORK
 
 
-cdef void reset_work(Budget *b) noexcept nogil:
-    b.work = b.largest = 0
-    b.shared = b.writeless = False
+cdef void reset_work(Budget *budget) noexcept nogil:
+    budget.work = budget.largest = 0
+    budget.shared = budget.writeless = False
 
 
-cdef int charge_work(Budget *b, uint64_t work) noexcept nogil:
-    if not is_readers_batch(b):
-        b.largest = max(b.largest, work)
-    return charge_fully(b, work)
+cdef int charge_work(Budget *budget, uint64_t work) noexcept nogil:
+    if not is_readers_batch(budget):
+        budget.largest = max(budget.largest, work)
+    return charge_fully(budget, work)
 
 
-cdef int charge_fully(Budget *b, uint64_t work) noexcept nogil:
-    b.work += work
-    return CODE_TOO_MUCH_WORK if exhausted(b) else CODE_OK
+cdef int charge_fully(Budget *budget, uint64_t work) noexcept nogil:
+    budget.work += work
+    return CODE_TOO_MUCH_WORK if exhausted(budget) else CODE_OK
 
 
-cdef int charge_space(Budget *b, uint64_t size) noexcept nogil:
-    if size == 0 or b.work_max == 0:
+cdef int charge_space(Budget *budget, uint64_t size) noexcept nogil:
+    if size == 0 or budget.work_max == 0:
         return CODE_OK
-    if b.stored_max and b.stored + size > b.stored_max:
+    if budget.stored_max and budget.stored + size > budget.stored_max:
         return CODE_NO_SPACE
-    b.stored += size
+    budget.stored += size
     return CODE_OK
 
 
-cdef int64_t size_at(Writer *w, kv_slice key, const Meta *meta, uint64_t revision) except -1 nogil:
+cdef int64_t size_at(Writer *writer, kv_slice key, const Meta *meta,
+                     uint64_t revision) except -1 nogil:
     """Returns the size of the key's KeyValue message at `revision`, or 0 if it had none."""
     cdef uint64_t main
     cdef uint32_t sub, steps = 0
     cdef Record rec
-    if not exists(index_at(w.ops, w.txn, key, meta, revision, max(w.compacted, 0), &main, &sub,
-                           &steps)):
+    if not exists(index_at(writer.ops, writer.txn, key, meta, revision, max(writer.compacted, 0),
+                           &main, &sub, &steps)):
         return 0
     if meta.mod_main <= revision and meta.size_code:
         return meta_kv_bytes(key.n, meta)
-    must(read_head(w.ops, w.txn, main, sub, &rec))
+    must(read_head(writer.ops, writer.txn, main, sub, &rec))
     return rec.kv_bytes
 
 
-cdef int measure_put(Writer *w, const PutReq *r, PutCost *cost) except -1 nogil:
+cdef int measure_put(Writer *writer, const PutReq *request, PutCost *cost) except -1 nogil:
     cdef uint64_t old = 0
     cdef Meta meta
     cost.work = 0
-    if r.ignore_value or r.ignore_lease or r.prev_kv:
-        if exists(index_get(w.ops, w.txn, r.key, &meta)):
-            old = size_at(w, r.key, &meta, w.revision)
+    if request.ignore_value or request.ignore_lease or request.prev_kv:
+        if exists(index_get(writer.ops, writer.txn, request.key, &meta)):
+            old = size_at(writer, request.key, &meta, writer.revision)
         cost.work = read_cost(old)
-    cdef uint64_t size = old if r.ignore_value else r.key.n + r.value.n
+    cdef uint64_t size = old if request.ignore_value else request.key.n + request.value.n
     cost.work += write_cost(size)
     cost.stored = RECORD_OVERHEAD_BYTES + size
 
 
-cdef int admit_put(Writer *w, Budget *b, const PutReq *r, uint64_t *stored) except -1 nogil:
+cdef int admit_put(Writer *writer, Budget *budget, const PutReq *request,
+                   uint64_t *stored) except -1 nogil:
     cdef PutCost cost
-    cdef int code = put_prepare(w, r)
+    cdef int code = put_prepare(writer, request)
     if code != CODE_OK:
         return code
-    measure_put(w, r, &cost)
+    measure_put(writer, request, &cost)
     stored[0] += cost.stored
-    return charge_work(b, cost.work)
+    return charge_work(budget, cost.work)
 
 
-cdef int64_t delete_cost(Writer *w, const DeleteReq *r) except -1 nogil:
-    cdef uint64_t work = start_cost(r.range_end)
+cdef int64_t delete_cost(Writer *writer, const DeleteReq *request) except -1 nogil:
+    cdef uint64_t work = start_cost(request.range_end)
     cdef IndexIter it
-    writer_scan(w, &it, r.key, r.range_end)
+    writer_scan(writer, &it, request.key, request.range_end)
     while exists(iter_next(&it)):
-        work += step_cost(&it, w.compacted)
+        work += step_cost(&it, writer.compacted)
         if meta_live(&it.meta):
             work += write_cost(it.key.n)
-            if r.prev_kv:
-                work += read_cost(size_at(w, it.key, &it.meta, w.revision))
+            if request.prev_kv:
+                work += read_cost(size_at(writer, it.key, &it.meta, writer.revision))
     iter_close(&it)
     return work
 
 
-cdef int64_t records_read_max(const RangeReq *r) noexcept nogil:
+cdef int64_t records_read_max(const RangeReq *request) noexcept nogil:
     """Returns how many records a Range reads at most. They are those of its first keys."""
-    if r.count_only:
+    if request.count_only:
         return 0
-    if r.sort_target != SORT_BY_KEY or r.sort_order == SORT_DESCEND or has_filters(r):
+    if (request.sort_target != SORT_BY_KEY or request.sort_order == SORT_DESCEND
+            or has_filters(request)):
         return INT64_MAX
-    if r.keys_only and not r.stamps:
+    if request.keys_only and not request.stamps:
         return 0
-    return r.limit if r.limit > 0 else INT64_MAX
+    return request.limit if request.limit > 0 else INT64_MAX
 
 
-cdef int64_t range_cost(Writer *w, const RangeReq *r, uint64_t work_max) except -1 nogil:
-    cdef uint64_t size, work = start_cost(r.range_end)
-    cdef uint64_t revision = r.revision if r.revision > 0 else w.revision
-    cdef uint64_t reads = READS_PER_SORTED_VALUE if r.sort_target == SORT_BY_VALUE else 1
-    cdef int64_t records_left = records_read_max(r)
+cdef int64_t range_cost(Writer *writer, const RangeReq *request, uint64_t work_max) except -1 nogil:
+    cdef uint64_t size, work = start_cost(request.range_end)
+    cdef uint64_t revision = request.revision if request.revision > 0 else writer.revision
+    cdef uint64_t reads = READS_PER_SORTED_VALUE if request.sort_target == SORT_BY_VALUE else 1
+    cdef int64_t records_left = records_read_max(request)
     cdef IndexIter it
-    writer_scan(w, &it, r.key, r.range_end)
+    writer_scan(writer, &it, request.key, request.range_end)
     while (work_max == 0 or work <= work_max) and exists(iter_next(&it)):
-        work += step_cost(&it, w.compacted)
+        work += step_cost(&it, writer.compacted)
         if it.meta.mod_main > revision:
             work += COST_HISTORY
-        size = size_at(w, it.key, &it.meta, revision) if records_left else 0
+        size = size_at(writer, it.key, &it.meta, revision) if records_left else 0
         if size:
             records_left -= 1
-            work += reads * read_cost(size) + (COST_STAMP if r.stamps else 0)
+            work += reads * read_cost(size) + (COST_STAMP if request.stamps else 0)
     iter_close(&it)
     return work

@@ -26,8 +26,8 @@ ctypedef struct CompareRun:
 
 # Compares until about `work_max` is spent; 0 = unbounded. Returns REC_OK when run.holds is known,
 # RANGE_MORE if it must be called again, or a failure (records.pxd).
-cdef int compare_step(CompareRun *run, const CompareView *view, const Compare *c,
+cdef int compare_step(CompareRun *run, const CompareView *view, const Compare *compare,
                       uint64_t work_max) noexcept nogil
 
 # Checks the revision of a Range inside a Txn, and returns CODE_*. `compacted` is -1 at first.
-cdef int check_range_op(const RangeReq *r, int64_t current, int64_t compacted) noexcept nogil
+cdef int check_range_op(const RangeReq *request, int64_t current, int64_t compacted) noexcept nogil

@@ -38,28 +38,28 @@ cdef inline bint satisfies(int32_t result, int sign) noexcept nogil:
     return True
 
 
-cdef inline bint holds_for(const Compare *c, const KeyValue *kv) noexcept nogil:
+cdef inline bint holds_for(const Compare *compare, const KeyValue *kv) noexcept nogil:
     cdef int64_t ours = 0, theirs = 0
     cdef kv_slice value = kv_slice(NULL, 0)
-    if c.target == TARGET_VALUE:
-        if c.union_case == UNION_VALUE:
-            value = c.value
-        return satisfies(c.result, kv_slice_cmp(kv.value, value))
-    if c.target == TARGET_VERSION:
+    if compare.target == TARGET_VALUE:
+        if compare.union_case == UNION_VALUE:
+            value = compare.value
+        return satisfies(compare.result, kv_slice_cmp(kv.value, value))
+    if compare.target == TARGET_VERSION:
         ours = kv.version
-    elif c.target == TARGET_CREATE:
+    elif compare.target == TARGET_CREATE:
         ours = kv.create_revision
-    elif c.target == TARGET_MOD:
+    elif compare.target == TARGET_MOD:
         ours = kv.mod_revision
-    elif c.target == TARGET_LEASE:
+    elif compare.target == TARGET_LEASE:
         ours = kv.lease
     else:
-        return satisfies(c.result, sign=0)
-    if c.union_case == UNION_VERSION + c.target:    # both have the same order
-        theirs = c.number
+        return satisfies(compare.result, sign=0)
+    if compare.union_case == UNION_VERSION + compare.target:    # both have the same order
+        theirs = compare.number
     if ours == theirs:
-        return satisfies(c.result, sign=0)
-    return satisfies(c.result, sign=1 if ours > theirs else -1)
+        return satisfies(compare.result, sign=0)
+    return satisfies(compare.result, sign=1 if ours > theirs else -1)
 
 
 cdef inline int load_key(const CompareView *view, const IndexIter *it, bint with_value,
@@ -85,28 +85,28 @@ cdef inline int load_key(const CompareView *view, const IndexIter *it, bint with
     return REC_OK
 
 
-cdef int compare_step(CompareRun *run, const CompareView *view, const Compare *c,
+cdef int compare_step(CompareRun *run, const CompareView *view, const Compare *compare,
                       uint64_t work_max) noexcept nogil:
     cdef kv_slice start = kv_slice(run.at.p, run.at.n)
     cdef IndexIter it
     cdef KeyValue kv
     cdef int rc = REC_OK
     if start.n == 0:
-        start = c.key
+        start = compare.key
         run.any_key = False
     run.holds = True
     run.work = 0
-    iter_init(&it, view.ops, view.txn, start, c.range_end)
+    iter_init(&it, view.ops, view.txn, start, compare.range_end)
     iter_use_gaps(&it, view.gaps)
     while run.holds and (rc := iter_next(&it)) == REC_OK:
         if work_max and run.work >= work_max:
             rc = RANGE_MORE
             break
         run.work += step_cost(&it, view.uncounted)
-        rc = load_key(view, &it, c.target == TARGET_VALUE, &kv, &run.work)
+        rc = load_key(view, &it, compare.target == TARGET_VALUE, &kv, &run.work)
         if rc == REC_OK:
             run.any_key = True
-            run.holds = holds_for(c, &kv)
+            run.holds = holds_for(compare, &kv)
         elif rc != REC_NONE:
             break
     kv_buf_clear(&run.at)
@@ -115,15 +115,15 @@ cdef int compare_step(CompareRun *run, const CompareView *view, const Compare *c
     iter_close(&it)
     if not run.any_key:
         memset(&kv, 0, sizeof(KeyValue))
-        run.holds = c.target != TARGET_VALUE and holds_for(c, &kv)
+        run.holds = compare.target != TARGET_VALUE and holds_for(compare, &kv)
     if run.at.err:
         return REC_NOMEM
     return REC_OK if rc == REC_NONE else rc
 
 
-cdef int check_range_op(const RangeReq *r, int64_t current, int64_t compacted) noexcept nogil:
-    if r.revision > current:
+cdef int check_range_op(const RangeReq *request, int64_t current, int64_t compacted) noexcept nogil:
+    if request.revision > current:
         return CODE_FUTURE_REV
-    if r.revision != 0 and r.revision < compacted:
+    if request.revision != 0 and request.revision < compacted:
         return CODE_COMPACTED
     return CODE_OK

@@ -44,20 +44,21 @@ ctypedef struct Counter:
     int64_t unfolded          # what the changes since the last fold cost a reader
     int64_t block_max         # a block with more entries is split
 
-cdef void counter_init(Counter *c, const kv_store *ops) noexcept nogil
-cdef void counter_free(Counter *c) noexcept nogil
+cdef void counter_init(Counter *counter, const kv_store *ops) noexcept nogil
+cdef void counter_free(Counter *counter) noexcept nogil
 
 # Notes that the record at `at` has created or deleted `key`. The index must already show it.
-cdef int counter_add(Counter *c, void *txn, kv_slice key, Position at, Tally by) except -1 nogil
+cdef int counter_add(Counter *counter, void *txn, kv_slice key, Position at,
+                     Tally by) except -1 nogil
 # Stores the gathered changes. Call it before a commit, and before a Range in the transaction.
-cdef int counter_flush(Counter *c, void *txn) except -1 nogil
+cdef int counter_flush(Counter *counter, void *txn) except -1 nogil
 
 # Freeing notes each tombstone that it removes from the index, and ends with counter_trim.
-cdef void counter_remove(Counter *c, kv_slice key) noexcept nogil
-cdef int counter_trim(Counter *c, void *txn, uint64_t freed) except -1 nogil
+cdef void counter_remove(Counter *counter, kv_slice key) noexcept nogil
+cdef int counter_trim(Counter *counter, void *txn, uint64_t freed) except -1 nogil
 
 # Counts an index that was written without a Counter, and whose newest record is at `revision`.
-cdef int counter_build(Counter *c, void *txn, uint64_t revision) except -1 nogil
+cdef int counter_build(Counter *counter, void *txn, uint64_t revision) except -1 nogil
 
 # --- reading -----------------------------------------------------------------------------------
 
@@ -73,12 +74,12 @@ ctypedef struct Span:
 
 # Chooses the blocks after the one of `key`, up to `end` ("\0": no end). With `empty`, it chooses
 # only blocks that seem to have no live key. The state is SPAN_NONE if there is nothing to choose.
-cdef int span_choose(Span *s, const kv_store *ops, void *txn, kv_slice key, kv_slice end,
+cdef int span_choose(Span *span, const kv_store *ops, void *txn, kv_slice key, kv_slice end,
                      uint64_t revision, bint empty) noexcept nogil
 # Continues until the state changes or work_done() reaches `until`. Each call may use a
 # newer snapshot.
-cdef int span_rewind(Span *s, const kv_store *ops, void *txn, uint64_t until) noexcept nogil
-cdef void span_free(Span *s) noexcept nogil
+cdef int span_rewind(Span *span, const kv_store *ops, void *txn, uint64_t until) noexcept nogil
+cdef void span_free(Span *span) noexcept nogil
 
 # --- checking ----------------------------------------------------------------------------------
 

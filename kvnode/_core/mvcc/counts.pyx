@@ -117,10 +117,11 @@ cdef int unseal(kv_slice key, kv_slice value, kv_slice *body) noexcept nogil:
     return REC_OK
 
 
-cdef int put_sealed(Counter *c, void *txn, kv_slice key, uint8_t *value, size_t n) except -1 nogil:
+cdef int put_sealed(Counter *counter, void *txn, kv_slice key, uint8_t *value,
+                    size_t n) except -1 nogil:
     """Stores a value, after filling in the CRC at its start."""
     kv_store_u32(value, crc_of(key, value, n))
-    must(c.ops.put(txn, TREE_BLOCKS, key, kv_slice(value, n)))
+    must(counter.ops.put(txn, TREE_BLOCKS, key, kv_slice(value, n)))
 
 
 cdef inline kv_slice head_key() noexcept nogil:
@@ -140,10 +141,10 @@ cdef int head_get(const kv_store *ops, void *txn, Head *head) noexcept nogil:
     return REC_OK
 
 
-cdef int head_put(Counter *c, void *txn, const Head *head) except -1 nogil:
+cdef int head_put(Counter *counter, void *txn, const Head *head) except -1 nogil:
     cdef uint8_t value[CRC_BYTES + 24]
     memcpy(&value[CRC_BYTES], head, sizeof(Head))
-    put_sealed(c, txn, head_key(), value, sizeof(value))
+    put_sealed(counter, txn, head_key(), value, sizeof(value))
 
 
 cdef inline Position folded_of(const Head *head) noexcept nogil:
@@ -158,7 +159,7 @@ cdef kv_slice block_key(uint8_t *space, kv_slice upper) noexcept nogil:
     return kv_slice(space, 1 + upper.n)
 
 
-cdef int block_put(Counter *c, void *txn, const Block *block) except -1 nogil:
+cdef int block_put(Counter *counter, void *txn, const Block *block) except -1 nogil:
     cdef uint8_t space[ST_KEY_MAX]
     cdef uint8_t value[CRC_BYTES + 16 + SHORT_KEY_MAX]
     cdef size_t lower_at = CRC_BYTES + sizeof(Tally)
@@ -166,7 +167,7 @@ cdef int block_put(Counter *c, void *txn, const Block *block) except -1 nogil:
         raise_for(REC_CORRUPT)
     memcpy(&value[CRC_BYTES], &block.tally, sizeof(Tally))
     memcpy(&value[lower_at], block.lower.p, block.lower.n)
-    put_sealed(c, txn, block_key(space, block.upper), value, lower_at + block.lower.n)
+    put_sealed(counter, txn, block_key(space, block.upper), value, lower_at + block.lower.n)
 
 
 cdef int blocks_next(Scan *scan, Block *block) noexcept nogil:
@@ -202,8 +203,8 @@ cdef int block_find(const kv_store *ops, void *txn, kv_slice key, Block *block) 
     return scan_close(&scan) or rc
 
 
-cdef int block_copy(Counter *c, void *txn, kv_slice key, BlockCopy *copy) except -1 nogil:
-    must(block_find(c.ops, txn, key, &copy.block))
+cdef int block_copy(Counter *counter, void *txn, kv_slice key, BlockCopy *copy) except -1 nogil:
+    must(block_find(counter.ops, txn, key, &copy.block))
     copy.block.lower = copy_to(copy.lower, copy.block.lower)
     copy.block.upper = copy_to(copy.upper, copy.block.upper)
 
@@ -335,14 +336,14 @@ cdef kv_slice bound_after(uint8_t *start) noexcept nogil:
     return kv_slice(start, n)
 
 
-cdef bint cut_front(Counter *c, void *txn, BlockCopy *rest) except -1 nogil:
+cdef bint cut_front(Counter *counter, void *txn, BlockCopy *rest) except -1 nogil:
     """Stores the first block_max / 2 entries of `rest` as a new block. False: no place to cut."""
     cdef uint8_t space[SHORT_KEY_MAX]
     cdef Block front = Block(rest.block.lower, no_key(), Tally(0, 0))
     cdef kv_slice previous = no_key()
     cdef size_t shared = 0
     cdef IndexIter it
-    iter_block(&it, c.ops, txn, &rest.block)
+    iter_block(&it, counter.ops, txn, &rest.block)
     while exists(iter_next(&it)):
         if previous.n:
             while shared < previous.n and previous.p[shared] == it.key.p[shared]:
@@ -350,7 +351,7 @@ cdef bint cut_front(Counter *c, void *txn, BlockCopy *rest) except -1 nogil:
             front.upper = copy_to(space, kv_slice(it.key.p, shared + 1))
             break
         add(&front.tally, live=1 if meta_live(&it.meta) else 0, entries=1)
-        if front.tally.entries >= c.block_max // 2:
+        if front.tally.entries >= counter.block_max // 2:
             previous = copy_to(space, shortened(it.key))
             if previous.n == SHORT_KEY_MAX:
                 # Any number of keys may start with these bytes. With a bound directly after them,
@@ -361,33 +362,33 @@ cdef bint cut_front(Counter *c, void *txn, BlockCopy *rest) except -1 nogil:
     if front.upper.n == 0 or not is_below(front.upper, rest.block.upper):
         return False
     if previous.n == SHORT_KEY_MAX:
-        must(tally_index(c.ops, txn, &front, &front.tally))
-    block_put(c, txn, &front)
+        must(tally_index(counter.ops, txn, &front, &front.tally))
+    block_put(counter, txn, &front)
     rest.block.lower = copy_to(rest.lower, front.upper)
     add(&rest.block.tally, -front.tally.live, -front.tally.entries)
     return True
 
 
-cdef inline bint too_small(const Counter *c, const Block *block) noexcept nogil:
-    return block.upper.n != 0 and block.tally.entries <= c.block_max // 8
+cdef inline bint too_small(const Counter *counter, const Block *block) noexcept nogil:
+    return block.upper.n != 0 and block.tally.entries <= counter.block_max // 8
 
 
-cdef int rebalance(Counter *c, void *txn, kv_slice key) except -1 nogil:
+cdef int rebalance(Counter *counter, void *txn, kv_slice key) except -1 nogil:
     """Restores invariant 4 for the block of `key`."""
     cdef uint8_t space[ST_KEY_MAX]
     cdef BlockCopy copy
     cdef Block *block = &copy.block
     cdef Block following
-    block_copy(c, txn, key, &copy)
+    block_copy(counter, txn, key, &copy)
     while True:
-        if too_small(c, block):
-            must(c.ops.delete(txn, TREE_BLOCKS, block_key(space, block.upper)))
-            must(block_find(c.ops, txn, block.upper, &following))
+        if too_small(counter, block):
+            must(counter.ops.delete(txn, TREE_BLOCKS, block_key(space, block.upper)))
+            must(block_find(counter.ops, txn, block.upper, &following))
             block.upper = copy_to(copy.upper, following.upper)
             add(&block.tally, following.tally.live, following.tally.entries)
-        elif block.tally.entries <= c.block_max or not cut_front(c, txn, &copy):
+        elif block.tally.entries <= counter.block_max or not cut_front(counter, txn, &copy):
             break
-    block_put(c, txn, block)
+    block_put(counter, txn, block)
 
 
 # --- folding --------------------------------------------------------------------------------------
@@ -405,141 +406,142 @@ cdef int compare_changes(const void *a, const void *b) noexcept nogil:
     return kv_slice_cmp(first, load_change((<const uint8_t **>b)[0], &change))
 
 
-cdef int gather_changes(Counter *c, void *txn, Fold *f, Head *head) except -1 nogil:
-    """Fills f.changes and f.order, and moves `folded` to the last change."""
+cdef int gather_changes(Counter *counter, void *txn, Fold *fold, Head *head) except -1 nogil:
+    """Fills fold.changes and fold.order, and moves `folded` to the last change."""
     cdef const uint8_t *p
     cdef size_t at = 0
     cdef ChangeIter it
-    changes_open(&it, c.ops, txn, folded_of(head))
+    changes_open(&it, counter.ops, txn, folded_of(head))
     while exists(changes_next(&it)):
-        kv_put_bytes(&f.changes, it.key.p - sizeof(Change), sizeof(Change) + it.key.n)
+        kv_put_bytes(&fold.changes, it.key.p - sizeof(Change), sizeof(Change) + it.key.n)
         head.folded_main = it.change.main
         head.folded_sub = it.change.sub
     changes_close(&it)
-    kv_put_bytes(&f.changes, c.removed.p, c.removed.n)
-    check_memory(f.changes.err or c.removed.err)
-    kv_buf_free(&c.removed)
-    while at < f.changes.n:
-        p = f.changes.p + at
-        kv_put_bytes(&f.order, &p, sizeof(p))
+    kv_put_bytes(&fold.changes, counter.removed.p, counter.removed.n)
+    check_memory(fold.changes.err or counter.removed.err)
+    kv_buf_free(&counter.removed)
+    while at < fold.changes.n:
+        p = fold.changes.p + at
+        kv_put_bytes(&fold.order, &p, sizeof(p))
         at += sizeof(Change) + load_change(p, &it.change).n
-    check_memory(f.order.err)
-    if f.order.n:
-        qsort(f.order.p, f.order.n // sizeof(p), sizeof(p), compare_changes)
+    check_memory(fold.order.err)
+    if fold.order.n:
+        qsort(fold.order.p, fold.order.n // sizeof(p), sizeof(p), compare_changes)
 
 
-cdef int gather_blocks(Counter *c, void *txn, Fold *f) except -1 nogil:
-    """Fills f.blocks with the blocks that have changes, and with their new tallies."""
-    cdef const uint8_t **order = <const uint8_t **>f.order.p
-    cdef size_t i = 0, count = f.order.n // sizeof(order[0])
+cdef int gather_blocks(Counter *counter, void *txn, Fold *fold) except -1 nogil:
+    """Fills fold.blocks with the blocks that have changes, and with their new tallies."""
+    cdef const uint8_t **order = <const uint8_t **>fold.order.p
+    cdef size_t i = 0, count = fold.order.n // sizeof(order[0])
     cdef Change change
     cdef Block block
     cdef kv_slice key = load_change(order[0], &change)
     cdef Scan scan
-    must(blocks_open(&scan, c.ops, txn, key, &block))
+    must(blocks_open(&scan, counter.ops, txn, key, &block))
     while i < count:
         while i < count and is_below(load_change(order[i], &change), block.upper):
             add(&block.tally, change.live, change.entries)
             i += 1
-        kv_put_bytes(&f.blocks, &block, sizeof(Block))
-        kv_put_bytes(&f.blocks, block.lower.p, block.lower.n)
-        kv_put_bytes(&f.blocks, block.upper.p, block.upper.n)
+        kv_put_bytes(&fold.blocks, &block, sizeof(Block))
+        kv_put_bytes(&fold.blocks, block.lower.p, block.lower.n)
+        kv_put_bytes(&fold.blocks, block.upper.p, block.upper.n)
         if i < count:
             # Random keys change most blocks, and a step is much cheaper than a seek.
             key = load_change(order[i], &change)
             must(blocks_next(&scan, &block))
             if not is_below(key, block.upper):
-                must(scan_close(&scan) or blocks_open(&scan, c.ops, txn, key, &block))
+                must(scan_close(&scan) or blocks_open(&scan, counter.ops, txn, key, &block))
     must(scan_close(&scan))
-    check_memory(f.blocks.err)
+    check_memory(fold.blocks.err)
 
 
-cdef bint next_gathered(const Fold *f, size_t *at, Block *block) noexcept nogil:
-    if at[0] == f.blocks.n:
+cdef bint next_gathered(const Fold *fold, size_t *at, Block *block) noexcept nogil:
+    if at[0] == fold.blocks.n:
         return False
-    memcpy(block, f.blocks.p + at[0], sizeof(Block))
-    block.lower.p = f.blocks.p + at[0] + sizeof(Block)
+    memcpy(block, fold.blocks.p + at[0], sizeof(Block))
+    block.lower.p = fold.blocks.p + at[0] + sizeof(Block)
     block.upper.p = block.lower.p + block.lower.n
     at[0] += sizeof(Block) + block.lower.n + block.upper.n
     return True
 
 
-cdef int run_fold(Counter *c, void *txn, Fold *f) except -1 nogil:
+cdef int run_fold(Counter *counter, void *txn, Fold *fold) except -1 nogil:
     cdef size_t at = 0
     cdef Block block
     cdef Head head
-    must(head_get(c.ops, txn, &head))
-    gather_changes(c, txn, f, &head)
-    if f.order.n == 0:
+    must(head_get(counter.ops, txn, &head))
+    gather_changes(counter, txn, fold, &head)
+    if fold.order.n == 0:
         return 0
-    gather_blocks(c, txn, f)
-    head_put(c, txn, &head)
-    while next_gathered(f, &at, &block):
-        block_put(c, txn, &block)
+    gather_blocks(counter, txn, fold)
+    head_put(counter, txn, &head)
+    while next_gathered(fold, &at, &block):
+        block_put(counter, txn, &block)
     at = 0
-    while next_gathered(f, &at, &block):
-        if block.tally.entries > c.block_max or too_small(c, &block):
-            rebalance(c, txn, block.lower)
+    while next_gathered(fold, &at, &block):
+        if block.tally.entries > counter.block_max or too_small(counter, &block):
+            rebalance(counter, txn, block.lower)
 
 
-cdef int fold(Counter *c, void *txn) except -1 nogil:
-    """Adds the stored changes after `folded`, and c.removed, to the tallies."""
-    cdef Fold f
-    memset(&f, 0, sizeof(Fold))
-    c.unfolded = 0
+cdef int fold(Counter *counter, void *txn) except -1 nogil:
+    """Adds the stored changes after `folded`, and counter.removed, to the tallies."""
+    cdef Fold fold
+    memset(&fold, 0, sizeof(Fold))
+    counter.unfolded = 0
     try:
-        run_fold(c, txn, &f)
+        run_fold(counter, txn, &fold)
     finally:
-        kv_buf_free(&f.changes)
-        kv_buf_free(&f.order)
-        kv_buf_free(&f.blocks)
+        kv_buf_free(&fold.changes)
+        kv_buf_free(&fold.order)
+        kv_buf_free(&fold.blocks)
 
 
 # --- the writer's side ----------------------------------------------------------------------------
 
-cdef void counter_init(Counter *c, const kv_store *ops) noexcept nogil:
-    memset(c, 0, sizeof(Counter))
-    c.ops = ops
-    c.block_max = block_entries_max
-    c.unfolded = INT64_MAX // 2           # unknown after a restart, so the first change folds
+cdef void counter_init(Counter *counter, const kv_store *ops) noexcept nogil:
+    memset(counter, 0, sizeof(Counter))
+    counter.ops = ops
+    counter.block_max = block_entries_max
+    counter.unfolded = INT64_MAX // 2           # unknown after a restart, so the first change folds
 
 
-cdef void counter_free(Counter *c) noexcept nogil:
-    kv_buf_free(&c.changes)
-    kv_buf_free(&c.removed)
+cdef void counter_free(Counter *counter) noexcept nogil:
+    kv_buf_free(&counter.changes)
+    kv_buf_free(&counter.removed)
 
 
-cdef int counter_add(Counter *c, void *txn, kv_slice key, Position at, Tally by) except -1 nogil:
+cdef int counter_add(Counter *counter, void *txn, kv_slice key, Position at,
+                     Tally by) except -1 nogil:
     cdef uint32_t crc = 0
-    if c.changes.n == 0:
-        kv_put_bytes(&c.changes, &crc, CRC_BYTES)
-    push_change(&c.changes, key, at, by)
-    check_memory(c.changes.err)
-    c.last = at
-    c.unfolded += 1
-    if c.changes.n >= CHUNK_BYTES:
-        counter_flush(c, txn)
+    if counter.changes.n == 0:
+        kv_put_bytes(&counter.changes, &crc, CRC_BYTES)
+    push_change(&counter.changes, key, at, by)
+    check_memory(counter.changes.err)
+    counter.last = at
+    counter.unfolded += 1
+    if counter.changes.n >= CHUNK_BYTES:
+        counter_flush(counter, txn)
 
 
-cdef int counter_flush(Counter *c, void *txn) except -1 nogil:
+cdef int counter_flush(Counter *counter, void *txn) except -1 nogil:
     cdef uint8_t space[CHUNK_KEY_BYTES]
-    if c.changes.n == 0:
+    if counter.changes.n == 0:
         return 0
-    put_sealed(c, txn, chunk_key(space, c.last), c.changes.p, c.changes.n)
-    kv_buf_clear(&c.changes)
-    c.unfolded += CHUNK_COST
-    if c.unfolded >= FOLD_BLOCKS * c.block_max:
-        fold(c, txn)
+    put_sealed(counter, txn, chunk_key(space, counter.last), counter.changes.p, counter.changes.n)
+    kv_buf_clear(&counter.changes)
+    counter.unfolded += CHUNK_COST
+    if counter.unfolded >= FOLD_BLOCKS * counter.block_max:
+        fold(counter, txn)
 
 
-cdef void counter_remove(Counter *c, kv_slice key) noexcept nogil:
-    push_change(&c.removed, key, Position(0, 0), Tally(live=0, entries=-1))
+cdef void counter_remove(Counter *counter, kv_slice key) noexcept nogil:
+    push_change(&counter.removed, key, Position(0, 0), Tally(live=0, entries=-1))
 
 
-cdef bint drop_chunk(Counter *c, void *txn, uint8_t *name, uint64_t freed) except -1 nogil:
+cdef bint drop_chunk(Counter *counter, void *txn, uint8_t *name, uint64_t freed) except -1 nogil:
     """Deletes the first chunk from `name` on, and stores its key there. False: it is needed."""
     cdef kv_slice key = kv_slice(name, CHUNK_KEY_BYTES)
-    cdef Scan scan = scan_open(c.ops, txn, TREE_BLOCKS, key)
+    cdef Scan scan = scan_open(counter.ops, txn, TREE_BLOCKS, key)
     cdef bint found = scan_next(&scan)
     if found:
         if scan.key.n != CHUNK_KEY_BYTES:
@@ -548,30 +550,30 @@ cdef bint drop_chunk(Counter *c, void *txn, uint8_t *name, uint64_t freed) excep
     must(scan_close(&scan))
     if not found or kv_load_be64(name + 1) > freed:
         return False
-    must(c.ops.delete(txn, TREE_BLOCKS, key))
+    must(counter.ops.delete(txn, TREE_BLOCKS, key))
     return True
 
 
-cdef int counter_trim(Counter *c, void *txn, uint64_t freed) except -1 nogil:
+cdef int counter_trim(Counter *counter, void *txn, uint64_t freed) except -1 nogil:
     cdef uint8_t name[CHUNK_KEY_BYTES]
     cdef Head head
-    counter_flush(c, txn)
-    fold(c, txn)
-    must(head_get(c.ops, txn, &head))
+    counter_flush(counter, txn)
+    fold(counter, txn)
+    must(head_get(counter.ops, txn, &head))
     # A seek from the start would pass every deleted chunk that a memtable remembers.
     chunk_key(name, Position(head.since, 0))
-    while drop_chunk(c, txn, name, freed):
+    while drop_chunk(counter, txn, name, freed):
         head.since = freed
-    head_put(c, txn, &head)
+    head_put(counter, txn, &head)
 
 
-cdef int counter_build(Counter *c, void *txn, uint64_t revision) except -1 nogil:
+cdef int counter_build(Counter *counter, void *txn, uint64_t revision) except -1 nogil:
     cdef Block block = Block(no_key(), no_key(), Tally(0, 0))
     cdef Head head = Head(revision, revision, UINT32_MAX)
-    must(tally_index(c.ops, txn, &block, &block.tally))
-    block_put(c, txn, &block)
-    rebalance(c, txn, no_key())
-    head_put(c, txn, &head)
+    must(tally_index(counter.ops, txn, &block, &block.tally))
+    block_put(counter, txn, &block)
+    rebalance(counter, txn, no_key())
+    head_put(counter, txn, &head)
 
 
 # --- the reader's side ----------------------------------------------------------------------------
@@ -599,13 +601,13 @@ cdef int join_blocks(const kv_store *ops, void *txn, kv_slice key, kv_slice end,
     return scan_close(&scan) or rc
 
 
-cdef int span_choose(Span *s, const kv_store *ops, void *txn, kv_slice key, kv_slice end,
+cdef int span_choose(Span *span, const kv_store *ops, void *txn, kv_slice key, kv_slice end,
                      uint64_t revision, bint empty) noexcept nogil:
     cdef Block whole
     cdef Head head
     if end.n == 1 and end.p[0] == 0:
         end.n = 0
-    s.state = SPAN_NONE
+    span.state = SPAN_NONE
     cdef int rc = join_blocks(ops, txn, key, end, empty, &whole)
     if rc != REC_OK or whole.upper.n == 0:
         return rc
@@ -613,40 +615,41 @@ cdef int span_choose(Span *s, const kv_store *ops, void *txn, kv_slice key, kv_s
     if rc == REC_OK and revision >= head.folded_main:
         # This can't wait for another slice, because freeing may drop these changes.
         rc = add_unfolded(ops, txn, &whole, revision)
-    kv_buf_clear(&s.low)
-    kv_buf_clear(&s.high)
-    kv_put_bytes(&s.low, whole.lower.p, whole.lower.n)
-    kv_put_bytes(&s.high, whole.upper.p, whole.upper.n)
-    s.state = SPAN_READY if revision >= head.folded_main else SPAN_REWINDING
-    s.live = whole.tally.live
-    s.at = Position(revision, UINT32_MAX)
-    s.folded = folded_of(&head)
-    s.work_left = whole.tally.entries + CHUNK_COST
-    return REC_NOMEM if s.low.err or s.high.err else rc
+    kv_buf_clear(&span.low)
+    kv_buf_clear(&span.high)
+    kv_put_bytes(&span.low, whole.lower.p, whole.lower.n)
+    kv_put_bytes(&span.high, whole.upper.p, whole.upper.n)
+    span.state = SPAN_READY if revision >= head.folded_main else SPAN_REWINDING
+    span.live = whole.tally.live
+    span.at = Position(revision, UINT32_MAX)
+    span.folded = folded_of(&head)
+    span.work_left = whole.tally.entries + CHUNK_COST
+    return REC_NOMEM if span.low.err or span.high.err else rc
 
 
-cdef int span_rewind(Span *s, const kv_store *ops, void *txn, uint64_t until) noexcept nogil:
-    cdef Block later = Block(kv_slice(s.low.p, s.low.n), kv_slice(s.high.p, s.high.n), Tally(0, 0))
-    cdef uint64_t before = work_done(), stop = before + s.work_left
+cdef int span_rewind(Span *span, const kv_store *ops, void *txn, uint64_t until) noexcept nogil:
+    cdef Block later = Block(kv_slice(span.low.p, span.low.n), kv_slice(span.high.p, span.high.n),
+                             Tally(0, 0))
+    cdef uint64_t before = work_done(), stop = before + span.work_left
     cdef Head head
     cdef int rc = head_get(ops, txn, &head)
-    if rc != REC_OK or s.at.main < head.since:
-        s.state = SPAN_NONE
+    if rc != REC_OK or span.at.main < head.since:
+        span.state = SPAN_NONE
         return rc
-    rc = add_changes(ops, txn, &later, &s.at, s.folded, min(stop, until))
-    s.live -= later.tally.live
-    s.work_left -= work_done() - before
+    rc = add_changes(ops, txn, &later, &span.at, span.folded, min(stop, until))
+    span.live -= later.tally.live
+    span.work_left -= work_done() - before
     if rc == REC_NONE:
-        s.state = SPAN_READY
+        span.state = SPAN_READY
         return REC_OK
-    if s.work_left <= 0:
-        s.state = SPAN_NONE
+    if span.work_left <= 0:
+        span.state = SPAN_NONE
     return rc
 
 
-cdef void span_free(Span *s) noexcept nogil:
-    kv_buf_free(&s.low)
-    kv_buf_free(&s.high)
+cdef void span_free(Span *span) noexcept nogil:
+    kv_buf_free(&span.low)
+    kv_buf_free(&span.high)
 
 
 def total(ReadTxn txn not None):

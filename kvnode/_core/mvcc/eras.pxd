@@ -21,13 +21,13 @@ ctypedef struct EraTable:
     bint dirty                # it differs from the stored one
 
 # Returns the time for the next revision, given the leader's clock.
-cdef uint64_t eras_next(const EraTable *t, uint64_t clock_ms) noexcept nogil
+cdef uint64_t eras_next(const EraTable *table, uint64_t clock_ms) noexcept nogil
 # Notes the time of a new revision. Eras that end below `compacted` may be forgotten.
-cdef void eras_add(EraTable *t, uint64_t revision, uint64_t time_ms,
+cdef void eras_add(EraTable *table, uint64_t revision, uint64_t time_ms,
                    int64_t compacted) noexcept nogil
 # Both return REC_* (records.pxd).
-cdef int eras_load(EraTable *t, const kv_store *ops, void *txn) noexcept nogil
-cdef int eras_store(EraTable *t, const kv_store *ops, void *txn) noexcept nogil
+cdef int eras_load(EraTable *table, const kv_store *ops, void *txn) noexcept nogil
+cdef int eras_store(EraTable *table, const kv_store *ops, void *txn) noexcept nogil
 
 ctypedef struct KnownTime:
     uint64_t revision

@@ -50,75 +50,76 @@ cdef kv_slice NAME = kv_slice(<const uint8_t *>b"eras", 4)
 
 # --- writing --------------------------------------------------------------------------------------
 
-cdef uint64_t eras_next(const EraTable *t, uint64_t clock_ms) noexcept nogil:
-    cdef uint64_t last = t.eras[t.count - 1].high_ms if t.count else 0
+cdef uint64_t eras_next(const EraTable *table, uint64_t clock_ms) noexcept nogil:
+    cdef uint64_t last = table.eras[table.count - 1].high_ms if table.count else 0
     return last if 0 < clock_ms < last and last - clock_ms <= step_ms_max else clock_ms
 
 
-cdef inline bint is_compacted(const EraTable *t, size_t era, int64_t compacted) noexcept nogil:
-    return era + 1 < t.count and <int64_t>t.eras[era + 1].first <= compacted
+cdef inline bint is_compacted(const EraTable *table, size_t era, int64_t compacted) noexcept nogil:
+    return era + 1 < table.count and <int64_t>table.eras[era + 1].first <= compacted
 
 
-cdef void drop_oldest(EraTable *t) noexcept nogil:
-    t.count -= 1
-    memmove(&t.eras[0], &t.eras[1], t.count * sizeof(Era))
+cdef void drop_oldest(EraTable *table) noexcept nogil:
+    table.count -= 1
+    memmove(&table.eras[0], &table.eras[1], table.count * sizeof(Era))
 
 
-cdef void eras_add(EraTable *t, uint64_t revision, uint64_t time_ms,
+cdef void eras_add(EraTable *table, uint64_t revision, uint64_t time_ms,
                    int64_t compacted) noexcept nogil:
-    cdef uint64_t last = t.eras[t.count - 1].high_ms if t.count else 0
+    cdef uint64_t last = table.eras[table.count - 1].high_ms if table.count else 0
     if <int64_t>revision == compacted:      # a recovery or a restore
-        t.eras[0] = Era(revision, last, last)
-        t.count = 1
-        t.dirty = True
+        table.eras[0] = Era(revision, last, last)
+        table.count = 1
+        table.dirty = True
         return
     if time_ms == last:
         return
-    t.dirty = True
+    table.dirty = True
     if 0 < last < time_ms:
-        t.eras[t.count - 1].high_ms = time_ms
+        table.eras[table.count - 1].high_ms = time_ms
         return
-    while is_compacted(t, 0, compacted):
-        drop_oldest(t)
-    if t.count == ERAS_MAX:
-        t.eras[1] = Era(0, min(t.eras[0].low_ms, t.eras[1].low_ms),
-                        max(t.eras[0].high_ms, t.eras[1].high_ms))
-        drop_oldest(t)
-    t.eras[t.count] = Era(revision, time_ms, time_ms)
-    t.count += 1
+    while is_compacted(table, 0, compacted):
+        drop_oldest(table)
+    if table.count == ERAS_MAX:
+        table.eras[1] = Era(0, min(table.eras[0].low_ms, table.eras[1].low_ms),
+                            max(table.eras[0].high_ms, table.eras[1].high_ms))
+        drop_oldest(table)
+    table.eras[table.count] = Era(revision, time_ms, time_ms)
+    table.count += 1
 
 
-cdef int eras_load(EraTable *t, const kv_store *ops, void *txn) noexcept nogil:
+cdef int eras_load(EraTable *table, const kv_store *ops, void *txn) noexcept nogil:
     cdef kv_slice value
     cdef int rc = ops.get(txn, TREE_META, NAME, &value)
-    t.count = 0
+    table.count = 0
     if rc != REC_OK:
         return REC_OK if rc == REC_NONE else rc
     cdef size_t n = value.n - CRC_BYTES
-    if (value.n < CRC_BYTES or n > sizeof(t.eras) or n % sizeof(Era)
+    if (value.n < CRC_BYTES or n > sizeof(table.eras) or n % sizeof(Era)
             or kv_load_u32(value.p) != kv_crc32c(0, value.p + CRC_BYTES, n)):
         return REC_CORRUPT
-    memcpy(t.eras, value.p + CRC_BYTES, n)
-    t.count = n // sizeof(Era)
+    memcpy(table.eras, value.p + CRC_BYTES, n)
+    table.count = n // sizeof(Era)
     return REC_OK
 
 
-cdef int eras_store(EraTable *t, const kv_store *ops, void *txn) noexcept nogil:
+cdef int eras_store(EraTable *table, const kv_store *ops, void *txn) noexcept nogil:
     cdef uint8_t value[CRC_BYTES + ERAS_MAX * 24]
-    cdef size_t n = t.count * sizeof(Era)
-    if not t.dirty:
+    cdef size_t n = table.count * sizeof(Era)
+    if not table.dirty:
         return REC_OK
-    t.dirty = False
-    kv_store_u32(value, kv_crc32c(0, t.eras, n))
-    memcpy(value + CRC_BYTES, t.eras, n)
+    table.dirty = False
+    kv_store_u32(value, kv_crc32c(0, table.eras, n))
+    memcpy(value + CRC_BYTES, table.eras, n)
     return ops.put(txn, TREE_META, NAME, kv_slice(&value[0], CRC_BYTES + n))
 
 
 # --- reading --------------------------------------------------------------------------------------
 
-cdef inline bint covers(const EraTable *t, size_t i, uint64_t time_ms) noexcept nogil:
-    cdef const Era *e = &t.eras[i]
-    return e.high_ms != 0 and e.low_ms <= time_ms and (time_ms <= e.high_ms or i + 1 == t.count)
+cdef inline bint covers(const EraTable *table, size_t i, uint64_t time_ms) noexcept nogil:
+    cdef const Era *era = &table.eras[i]
+    return (era.high_ms != 0 and era.low_ms <= time_ms
+            and (time_ms <= era.high_ms or i + 1 == table.count))
 
 
 cdef inline uint64_t roundest(uint64_t low, uint64_t high) noexcept nogil:
@@ -138,16 +139,16 @@ cdef int code_of(int rc) noexcept nogil:
 
 def oldest_time_ms(RangeReader reader not None):
     """Returns the Unix time of the oldest revision that is readable and has a time, or 0."""
-    cdef EraTable t
+    cdef EraTable table
     cdef Record rec
     cdef uint64_t compacted = reader.heads.compacted
     assert reader.txn != NULL, "refresh the reader first"
-    eras_load(&t, &reader.store.ops, reader.txn)        # a failure leaves no eras
-    for era in range(t.count):
-        if t.eras[era].high_ms == 0 or is_compacted(&t, era, compacted):
+    eras_load(&table, &reader.store.ops, reader.txn)        # a failure leaves no eras
+    for era in range(table.count):
+        if table.eras[era].high_ms == 0 or is_compacted(&table, era, compacted):
             continue
-        if t.eras[era].first >= compacted:
-            return t.eras[era].low_ms
+        if table.eras[era].first >= compacted:
+            return table.eras[era].low_ms
         if read_head(&reader.store.ops, reader.txn, compacted, 0, &rec) == REC_OK:
             return rec.stamp.time_ms
     return 0
@@ -169,26 +170,27 @@ cdef class RevisionFinder:
         free(self.known)
 
     cdef int find(self, RangeReader reader, int64_t time_ms, int64_t *revision) noexcept nogil:
-        cdef EraTable t
+        cdef EraTable table
         cdef size_t era, found = ERAS_MAX
         if reader.txn == NULL:
             return CODE_UNAVAILABLE
-        cdef int rc = eras_load(&t, &reader.store.ops, reader.txn)
+        cdef int rc = eras_load(&table, &reader.store.ops, reader.txn)
         if rc != REC_OK:
             return code_of(rc)
         if time_ms <= 0:
             return CODE_TIME_TOO_OLD
-        for era in range(t.count):
-            if covers(&t, era, time_ms) and not is_compacted(&t, era, reader.heads.compacted):
-                if found != ERAS_MAX or t.eras[era].first == 0:
+        for era in range(table.count):
+            if (covers(&table, era, time_ms)
+                    and not is_compacted(&table, era, reader.heads.compacted)):
+                if found != ERAS_MAX or table.eras[era].first == 0:
                     return CODE_TIME_AMBIGUOUS
                 found = era
         if found == ERAS_MAX:
             return CODE_TIME_TOO_OLD
-        cdef int64_t first = t.eras[found].first
+        cdef int64_t first = table.eras[found].first
         cdef uint64_t last = reader.heads.revision
-        if found + 1 < t.count:
-            last = t.eras[found + 1].first - 1
+        if found + 1 < table.count:
+            last = table.eras[found + 1].first - 1
         revision[0] = 0
         rc = self.search(reader, time_ms, max(first, reader.heads.compacted), last, revision)
         if rc == REC_NONE and revision[0] == first == reader.heads.compacted:

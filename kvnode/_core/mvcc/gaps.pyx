@@ -48,20 +48,20 @@ cdef inline bint reaches(const string &high, const string &key) noexcept nogil:
     return high.empty() or high.compare(key) >= 0
 
 
-cdef void insert(Gaps *g, const string &low, string *high) noexcept nogil:
+cdef void insert(Gaps *gaps, const string &low, string *high) noexcept nogil:
     """Adds a gap unless it is empty. It takes the bytes of *high."""
     if low.compare(high[0]) != 0:
-        g.bytes += GAP_BYTES + low.size() + high.size()
-        high.swap(dereference(<Bounds *>g.bounds)[low])
+        gaps.bytes += GAP_BYTES + low.size() + high.size()
+        high.swap(dereference(<Bounds *>gaps.bounds)[low])
 
 
-cdef Gap erase(Gaps *g, Gap gap) noexcept nogil:
-    g.bytes -= GAP_BYTES + low_of(gap).n + high_of(gap).n
-    return (<Bounds *>g.bounds).erase(gap)
+cdef Gap erase(Gaps *gaps, Gap gap) noexcept nogil:
+    gaps.bytes -= GAP_BYTES + low_of(gap).n + high_of(gap).n
+    return (<Bounds *>gaps.bounds).erase(gap)
 
 
-cdef bint gaps_skip(const Gaps *g, kv_slice *start, kv_slice *stop) noexcept nogil:
-    cdef Bounds *bounds = <Bounds *>g.bounds
+cdef bint gaps_skip(const Gaps *gaps, kv_slice *start, kv_slice *stop) noexcept nogil:
+    cdef Bounds *bounds = <Bounds *>gaps.bounds
     stop.n = 0
     if bounds == NULL:
         return True
@@ -73,12 +73,12 @@ cdef bint gaps_skip(const Gaps *g, kv_slice *start, kv_slice *stop) noexcept nog
     return start.n != 0
 
 
-cdef void gaps_add(Gaps *g, kv_slice low, bint after, kv_slice high) noexcept nogil:
-    if g.bytes > BYTES_MAX:
+cdef void gaps_add(Gaps *gaps, kv_slice low, bint after, kv_slice high) noexcept nogil:
+    if gaps.bytes > BYTES_MAX:
         return
-    if g.bounds == NULL:
-        g.bounds = new Bounds()
-    cdef Bounds *bounds = <Bounds *>g.bounds
+    if gaps.bounds == NULL:
+        gaps.bounds = new Bounds()
+    cdef Bounds *bounds = <Bounds *>gaps.bounds
     cdef string first = copy_of(low), end = copy_of(high)
     if after:
         first.push_back(0)
@@ -89,12 +89,12 @@ cdef void gaps_add(Gaps *g, kv_slice low, bint after, kv_slice high) noexcept no
     while gap != bounds.end() and reaches(end, dereference(gap).first):
         if not end.empty() and reaches(dereference(gap).second, end):
             end = dereference(gap).second
-        gap = erase(g, gap)
-    insert(g, first, &end)
+        gap = erase(gaps, gap)
+    insert(gaps, first, &end)
 
 
-cdef void gaps_remove(Gaps *g, kv_slice key) noexcept nogil:
-    cdef Bounds *bounds = <Bounds *>g.bounds
+cdef void gaps_remove(Gaps *gaps, kv_slice key) noexcept nogil:
+    cdef Bounds *bounds = <Bounds *>gaps.bounds
     if bounds == NULL:
         return
     cdef string middle = copy_of(key)
@@ -104,23 +104,23 @@ cdef void gaps_remove(Gaps *g, kv_slice key) noexcept nogil:
     # The old bounds are not copied, because they may be far longer than the key.
     cdef string high = middle
     high.swap(dereference(gap).second)
-    g.bytes += key.n - high.size()
+    gaps.bytes += key.n - high.size()
     if middle.compare(dereference(gap).first) == 0:
-        erase(g, gap)
+        erase(gaps, gap)
     middle.push_back(0)
-    insert(g, middle, &high)
-    gaps_make_room(g)
+    insert(gaps, middle, &high)
+    gaps_make_room(gaps)
 
 
-cdef void gaps_make_room(Gaps *g) noexcept nogil:
-    cdef int doublings = min(g.doublings + 1, DOUBLINGS_MAX)
-    if g.bytes > BYTES_MAX:
-        gaps_clear(g)
-        g.doublings = doublings
+cdef void gaps_make_room(Gaps *gaps) noexcept nogil:
+    cdef int doublings = min(gaps.doublings + 1, DOUBLINGS_MAX)
+    if gaps.bytes > BYTES_MAX:
+        gaps_clear(gaps)
+        gaps.doublings = doublings
 
 
-cdef void gaps_clear(Gaps *g) noexcept nogil:
-    cdef Bounds *bounds = <Bounds *>g.bounds
+cdef void gaps_clear(Gaps *gaps) noexcept nogil:
+    cdef Bounds *bounds = <Bounds *>gaps.bounds
     del bounds
-    g.bounds = NULL
-    g.bytes = g.doublings = 0
+    gaps.bounds = NULL
+    gaps.bytes = gaps.doublings = 0

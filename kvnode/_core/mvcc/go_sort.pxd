@@ -32,5 +32,5 @@ ctypedef struct Sorter:
     bint splits_equals
 
 # Sorts n elements until work_done() reaches `until`. Returns False if it must be called again.
-cdef bint go_sort(Sorter *s, void *ctx, size_t n, less_fn less, swap_fn swap,
+cdef bint go_sort(Sorter *sorter, void *ctx, size_t n, less_fn less, swap_fn swap,
                   uint64_t until) noexcept nogil

@@ -38,12 +38,12 @@ cdef enum:
     NEW, CHOOSE, FIND_PAIR, SINK, RISE, SPLIT_LEFT, SPLIT_RIGHT, HEAP, DONE
 
 
-cdef inline bint lt(Sorter *s, size_t i, size_t j) noexcept nogil:
-    return s.less(s.ctx, i, j)
+cdef inline bint lt(Sorter *sorter, size_t i, size_t j) noexcept nogil:
+    return sorter.less(sorter.ctx, i, j)
 
 
-cdef inline void swp(Sorter *s, size_t i, size_t j) noexcept nogil:
-    s.swap(s.ctx, i, j)
+cdef inline void swp(Sorter *sorter, size_t i, size_t j) noexcept nogil:
+    sorter.swap(sorter.ctx, i, j)
 
 
 cdef inline size_t bit_length(size_t n) noexcept nogil:
@@ -54,32 +54,32 @@ cdef inline size_t bit_length(size_t n) noexcept nogil:
     return bits
 
 
-cdef void sink_left(Sorter *s, size_t first, size_t i) noexcept nogil:
+cdef void sink_left(Sorter *sorter, size_t first, size_t i) noexcept nogil:
     """Moves element i left past all greater ones, not beyond `first`."""
-    while i > first and lt(s, i, i - 1):
-        swp(s, i, i - 1)
+    while i > first and lt(sorter, i, i - 1):
+        swp(sorter, i, i - 1)
         i -= 1
 
 
-cdef void insertion_sort(Sorter *s, size_t a, size_t b) noexcept nogil:
+cdef void insertion_sort(Sorter *sorter, size_t a, size_t b) noexcept nogil:
     cdef size_t i
     for i in range(a + 1, b):
-        sink_left(s, a, i)
+        sink_left(sorter, a, i)
 
 
-cdef void sift_down(Sorter *s, size_t base, size_t root, size_t n) noexcept nogil:
+cdef void sift_down(Sorter *sorter, size_t base, size_t root, size_t n) noexcept nogil:
     cdef size_t child = 2 * root + 1
     while child < n:
-        if child + 1 < n and lt(s, base + child, base + child + 1):
+        if child + 1 < n and lt(sorter, base + child, base + child + 1):
             child += 1
-        if not lt(s, base + root, base + child):
+        if not lt(sorter, base + root, base + child):
             return
-        swp(s, base + root, base + child)
+        swp(sorter, base + root, base + child)
         root = child
         child = 2 * root + 1
 
 
-cdef void scatter(Sorter *s, size_t a, size_t n) noexcept nogil:
+cdef void scatter(Sorter *sorter, size_t a, size_t n) noexcept nogil:
     cdef uint64_t x = n
     cdef size_t mask = (<size_t>1 << bit_length(n)) - 1
     cdef size_t middle = a + (n // 4) * 2, k, other
@@ -90,199 +90,200 @@ cdef void scatter(Sorter *s, size_t a, size_t n) noexcept nogil:
         other = <size_t>x & mask
         if other >= n:
             other -= n
-        swp(s, middle - 1 + k, a + other)
+        swp(sorter, middle - 1 + k, a + other)
 
 
-cdef size_t median(Sorter *s, size_t i, size_t j, size_t k) noexcept nogil:
-    if lt(s, j, i):
-        s.exchanges += 1
+cdef size_t median(Sorter *sorter, size_t i, size_t j, size_t k) noexcept nogil:
+    if lt(sorter, j, i):
+        sorter.exchanges += 1
         i, j = j, i
-    if lt(s, k, j):
-        s.exchanges += 1
+    if lt(sorter, k, j):
+        sorter.exchanges += 1
         j = k                 # the greatest is no longer needed
-    if lt(s, j, i):
-        s.exchanges += 1
+    if lt(sorter, j, i):
+        sorter.exchanges += 1
         j = i
     return j
 
 
-cdef size_t choose_pivot(Sorter *s, size_t a, size_t n) noexcept nogil:
+cdef size_t choose_pivot(Sorter *sorter, size_t a, size_t n) noexcept nogil:
     cdef size_t quarter = n // 4
     cdef size_t i = a + quarter, j = a + quarter * 2, k = a + quarter * 3
-    s.exchanges = 0
+    sorter.exchanges = 0
     if n >= NINTHER_MIN:
-        i = median(s, i - 1, i, i + 1)
-        j = median(s, j - 1, j, j + 1)
-        k = median(s, k - 1, k, k + 1)
-    return median(s, i, j, k)
+        i = median(sorter, i - 1, i, i + 1)
+        j = median(sorter, j - 1, j, j + 1)
+        k = median(sorter, k - 1, k, k + 1)
+    return median(sorter, i, j, k)
 
 
 # --- the phases. Each call makes only a few comparisons, and returns the next phase. ------------
 
-cdef int next_span(Sorter *s) noexcept nogil:
-    if s.later.n == 0:
+cdef int next_span(Sorter *sorter) noexcept nogil:
+    if sorter.later.n == 0:
         return DONE
-    s.later.n -= sizeof(SortSpan)
-    s.span = (<SortSpan *>(s.later.p + s.later.n))[0]
+    sorter.later.n -= sizeof(SortSpan)
+    sorter.span = (<SortSpan *>(sorter.later.p + sorter.later.n))[0]
     return CHOOSE
 
 
-cdef int choose(Sorter *s) noexcept nogil:
-    cdef size_t k, a = s.span.a, b = s.span.b, n = b - a
+cdef int choose(Sorter *sorter) noexcept nogil:
+    cdef size_t k, a = sorter.span.a, b = sorter.span.b, n = b - a
     if n <= INSERTION_MAX:
-        insertion_sort(s, a, b)
-        return next_span(s)
-    if s.span.bad_left == 0:
-        s.i = (n + 1) // 2
-        s.j = n
+        insertion_sort(sorter, a, b)
+        return next_span(sorter)
+    if sorter.span.bad_left == 0:
+        sorter.i = (n + 1) // 2
+        sorter.j = n
         return HEAP
-    if not s.span.balanced:
-        scatter(s, a, n)
-        s.span.bad_left -= 1
-    s.pivot = choose_pivot(s, a, n)
-    if s.exchanges == EXCHANGES_MAX:
+    if not sorter.span.balanced:
+        scatter(sorter, a, n)
+        sorter.span.bad_left -= 1
+    sorter.pivot = choose_pivot(sorter, a, n)
+    if sorter.exchanges == EXCHANGES_MAX:
         for k in range(n // 2):
-            swp(s, a + k, b - 1 - k)
-        s.pivot = b - 1 - (s.pivot - a)
-    if s.span.balanced and not s.span.moved and s.exchanges in (0, EXCHANGES_MAX):
-        s.i = a + 1
-        s.repairs = 0
+            swp(sorter, a + k, b - 1 - k)
+        sorter.pivot = b - 1 - (sorter.pivot - a)
+    if sorter.span.balanced and not sorter.span.moved and sorter.exchanges in (0, EXCHANGES_MAX):
+        sorter.i = a + 1
+        sorter.repairs = 0
         return FIND_PAIR
-    return start_split(s)
+    return start_split(sorter)
 
 
-cdef int heap(Sorter *s) noexcept nogil:
+cdef int heap(Sorter *sorter) noexcept nogil:
     """The heap has j elements, of which the first i have not been sifted yet."""
-    if s.i:
-        s.i -= 1
+    if sorter.i:
+        sorter.i -= 1
     else:
-        s.j -= 1
-        swp(s, s.span.a, s.span.a + s.j)
-    sift_down(s, s.span.a, s.i, s.j)
-    return HEAP if s.j else next_span(s)
+        sorter.j -= 1
+        swp(sorter, sorter.span.a, sorter.span.a + sorter.j)
+    sift_down(sorter, sorter.span.a, sorter.i, sorter.j)
+    return HEAP if sorter.j else next_span(sorter)
 
 
-cdef int find_pair(Sorter *s) noexcept nogil:
+cdef int find_pair(Sorter *sorter) noexcept nogil:
     """Looks for a pair to repair. The elements before i are in order."""
-    if s.i == s.span.b:
-        return next_span(s)
-    if not lt(s, s.i, s.i - 1):
-        s.i += 1
+    if sorter.i == sorter.span.b:
+        return next_span(sorter)
+    if not lt(sorter, sorter.i, sorter.i - 1):
+        sorter.i += 1
         return FIND_PAIR
-    if s.span.b - s.span.a < REPAIR_MIN:
-        return start_split(s)
-    swp(s, s.i, s.i - 1)
-    s.j = s.i - 1
+    if sorter.span.b - sorter.span.a < REPAIR_MIN:
+        return start_split(sorter)
+    swp(sorter, sorter.i, sorter.i - 1)
+    sorter.j = sorter.i - 1
     return SINK
 
 
-cdef int sink(Sorter *s) noexcept nogil:
+cdef int sink(Sorter *sorter) noexcept nogil:
     """Moves the pair's smaller element, at j, left. Nothing left of the span is greater."""
-    if s.j > s.span.a and lt(s, s.j, s.j - 1):
-        swp(s, s.j, s.j - 1)
-        s.j -= 1
+    if sorter.j > sorter.span.a and lt(sorter, sorter.j, sorter.j - 1):
+        swp(sorter, sorter.j, sorter.j - 1)
+        sorter.j -= 1
         return SINK
-    s.j = s.i + 1
+    sorter.j = sorter.i + 1
     return RISE
 
 
-cdef int rise(Sorter *s) noexcept nogil:
+cdef int rise(Sorter *sorter) noexcept nogil:
     """Moves the pair's greater element, at j - 1, right."""
-    if s.j < s.span.b and lt(s, s.j, s.j - 1):
-        swp(s, s.j, s.j - 1)
-        s.j += 1
+    if sorter.j < sorter.span.b and lt(sorter, sorter.j, sorter.j - 1):
+        swp(sorter, sorter.j, sorter.j - 1)
+        sorter.j += 1
         return RISE
-    s.repairs += 1
-    return FIND_PAIR if s.repairs < REPAIRS_MAX else start_split(s)
+    sorter.repairs += 1
+    return FIND_PAIR if sorter.repairs < REPAIRS_MAX else start_split(sorter)
 
 
-cdef int start_split(Sorter *s) noexcept nogil:
+cdef int start_split(Sorter *sorter) noexcept nogil:
     """Moves the pivot to the front. During the split, [i, j) is undecided."""
-    s.splits_equals = s.span.a > 0 and not lt(s, s.span.a - 1, s.pivot)
-    swp(s, s.span.a, s.pivot)
-    s.i = s.span.a + 1
-    s.j = s.span.b
-    if not s.splits_equals:
-        s.span.moved = False
+    sorter.splits_equals = sorter.span.a > 0 and not lt(sorter, sorter.span.a - 1, sorter.pivot)
+    swp(sorter, sorter.span.a, sorter.pivot)
+    sorter.i = sorter.span.a + 1
+    sorter.j = sorter.span.b
+    if not sorter.splits_equals:
+        sorter.span.moved = False
     return SPLIT_LEFT
 
 
-cdef inline bint belongs_left(Sorter *s, size_t k) noexcept nogil:
-    return not lt(s, s.span.a, k) if s.splits_equals else lt(s, k, s.span.a)
+cdef inline bint belongs_left(Sorter *sorter, size_t k) noexcept nogil:
+    return (not lt(sorter, sorter.span.a, k) if sorter.splits_equals
+            else lt(sorter, k, sorter.span.a))
 
 
-cdef int split_left(Sorter *s) noexcept nogil:
-    if s.i < s.j and belongs_left(s, s.i):
-        s.i += 1
+cdef int split_left(Sorter *sorter) noexcept nogil:
+    if sorter.i < sorter.j and belongs_left(sorter, sorter.i):
+        sorter.i += 1
         return SPLIT_LEFT
     return SPLIT_RIGHT
 
 
-cdef int split_right(Sorter *s) noexcept nogil:
-    if s.i >= s.j:
-        return end_split(s)
-    s.j -= 1
-    if not belongs_left(s, s.j):
+cdef int split_right(Sorter *sorter) noexcept nogil:
+    if sorter.i >= sorter.j:
+        return end_split(sorter)
+    sorter.j -= 1
+    if not belongs_left(sorter, sorter.j):
         return SPLIT_RIGHT
-    swp(s, s.i, s.j)
-    s.i += 1
-    s.span.moved |= not s.splits_equals
+    swp(sorter, sorter.i, sorter.j)
+    sorter.i += 1
+    sorter.span.moved |= not sorter.splits_equals
     return SPLIT_LEFT
 
 
-cdef int end_split(Sorter *s) noexcept nogil:
-    cdef SortSpan larger = s.span
-    cdef size_t a = s.span.a, b = s.span.b, middle = s.j - 1
-    if s.splits_equals:
-        s.span.a = s.i
+cdef int end_split(Sorter *sorter) noexcept nogil:
+    cdef SortSpan larger = sorter.span
+    cdef size_t a = sorter.span.a, b = sorter.span.b, middle = sorter.j - 1
+    if sorter.splits_equals:
+        sorter.span.a = sorter.i
         return CHOOSE
-    swp(s, middle, a)
+    swp(sorter, middle, a)
     larger.balanced = min(middle - a, b - middle) >= (b - a) // 8
     if middle - a < b - middle:
-        s.span.b = middle
+        sorter.span.b = middle
         larger.a = middle + 1
     else:
         larger.b = middle
-        s.span.a = middle + 1
-    s.span.balanced = True
-    s.span.moved = False
-    kv_put_bytes(&s.later, &larger, sizeof(SortSpan))
+        sorter.span.a = middle + 1
+    sorter.span.balanced = True
+    sorter.span.moved = False
+    kv_put_bytes(&sorter.later, &larger, sizeof(SortSpan))
     return CHOOSE
 
 
-cdef inline int advance(Sorter *s) noexcept nogil:
-    if s.phase == SPLIT_LEFT:
-        return split_left(s)
-    if s.phase == SPLIT_RIGHT:
-        return split_right(s)
-    if s.phase == FIND_PAIR:
-        return find_pair(s)
-    if s.phase == SINK:
-        return sink(s)
-    if s.phase == RISE:
-        return rise(s)
-    if s.phase == CHOOSE:
-        return choose(s)
-    return heap(s) if s.phase == HEAP else DONE
+cdef inline int advance(Sorter *sorter) noexcept nogil:
+    if sorter.phase == SPLIT_LEFT:
+        return split_left(sorter)
+    if sorter.phase == SPLIT_RIGHT:
+        return split_right(sorter)
+    if sorter.phase == FIND_PAIR:
+        return find_pair(sorter)
+    if sorter.phase == SINK:
+        return sink(sorter)
+    if sorter.phase == RISE:
+        return rise(sorter)
+    if sorter.phase == CHOOSE:
+        return choose(sorter)
+    return heap(sorter) if sorter.phase == HEAP else DONE
 
 
-cdef bint go_sort(Sorter *s, void *ctx, size_t n, less_fn less, swap_fn swap,
+cdef bint go_sort(Sorter *sorter, void *ctx, size_t n, less_fn less, swap_fn swap,
                   uint64_t until) noexcept nogil:
     cdef int _
-    s.ctx = ctx
-    s.less = less
-    s.swap = swap
-    if s.phase == NEW:
-        s.span = SortSpan(0, n, bit_length(n), True, False)
-        s.phase = CHOOSE
+    sorter.ctx = ctx
+    sorter.less = less
+    sorter.swap = swap
+    if sorter.phase == NEW:
+        sorter.span = SortSpan(0, n, bit_length(n), True, False)
+        sorter.phase = CHOOSE
     while True:
         for _ in range(COMPARISONS_PER_STEP):
-            s.phase = advance(s)
-            if s.phase == CHOOSE or s.phase == HEAP:      # these make dozens
+            sorter.phase = advance(sorter)
+            if sorter.phase == CHOOSE or sorter.phase == HEAP:      # these make dozens
                 break
         count_work(WORK_STEP)
-        if s.phase == DONE or work_done() >= until:
-            return s.phase == DONE
+        if sorter.phase == DONE or work_done() >= until:
+            return sorter.phase == DONE
 
 
 # --- for the tests ------------------------------------------------------------------------------
@@ -299,9 +300,9 @@ cdef void pair_swap(void *ctx, size_t i, size_t j) noexcept with gil:
 def order(list values not None, bint descending=False):
     """Returns the positions of `values` in the order that sort.Sort would leave them in."""
     pairs = [(-value if descending else value, i) for i, value in enumerate(values)]
-    cdef Sorter s
-    memset(&s, 0, sizeof(Sorter))
-    while not go_sort(&s, <void *>pairs, len(pairs), pair_less, pair_swap, 0):
+    cdef Sorter sorter
+    memset(&sorter, 0, sizeof(Sorter))
+    while not go_sort(&sorter, <void *>pairs, len(pairs), pair_less, pair_swap, 0):
         pass
-    kv_buf_free(&s.later)
+    kv_buf_free(&sorter.later)
     return [i for _, i in pairs]

@@ -31,16 +31,16 @@ cdef inline uint16_t size_code(size_t n) noexcept nogil:
     return <uint16_t> (n + 1) if n < 65535 else 0
 
 # Returns the size of the record's KeyValue message, or 0 if the entry has no size_code.
-cdef size_t meta_kv_bytes(size_t key_n, const Meta *m) noexcept nogil
+cdef size_t meta_kv_bytes(size_t key_n, const Meta *meta) noexcept nogil
 
-cdef inline bint meta_live(const Meta *m) noexcept nogil:
-    return m.mod_main != 0 and (m.flags & META_TOMBSTONE) == 0
+cdef inline bint meta_live(const Meta *meta) noexcept nogil:
+    return meta.mod_main != 0 and (meta.flags & META_TOMBSTONE) == 0
 
 # Reads the key's entry, which may be a tombstone.
 cdef int index_get(const kv_store *ops, void *txn, kv_slice key, Meta *meta) noexcept nogil
 
 # Writes the key's entry as given, for imported records.
-cdef int index_write(const kv_store *ops, void *txn, kv_slice key, const Meta *m) noexcept nogil
+cdef int index_write(const kv_store *ops, void *txn, kv_slice key, const Meta *meta) noexcept nogil
 
 # --- versions of a key -------------------------------------------------------------------------
 

@@ -107,42 +107,43 @@ ctypedef struct Step:
     bint has_end
 
 
-cdef inline int meta_decode(kv_slice value, Meta *m) noexcept nogil:
-    cdef kv_rd r = kv_rd(value.p, value.p + value.n, False)
-    cdef uint8_t head = kv_get_u8(&r)
+cdef inline int meta_decode(kv_slice value, Meta *meta) noexcept nogil:
+    cdef kv_rd reader = kv_rd(value.p, value.p + value.n, False)
+    cdef uint8_t head = kv_get_u8(&reader)
     cdef uint64_t code = 0
-    memset(m, 0, sizeof(Meta))
-    m.depth = head % HIST_STRIDE
-    m.mod_main = kv_get_varint(&r)
-    cdef uint64_t sub = kv_get_varint(&r)
+    memset(meta, 0, sizeof(Meta))
+    meta.depth = head % HIST_STRIDE
+    meta.mod_main = kv_get_varint(&reader)
+    cdef uint64_t sub = kv_get_varint(&reader)
     if head & ENTRY_TOMBSTONE:
-        m.flags = META_TOMBSTONE
+        meta.flags = META_TOMBSTONE
     else:
-        m.create = m.mod_main - kv_get_varint(&r)
-        m.version = kv_get_varint(&r)
-        code = kv_get_varint(&r)
+        meta.create = meta.mod_main - kv_get_varint(&reader)
+        meta.version = kv_get_varint(&reader)
+        code = kv_get_varint(&reader)
     if head & ENTRY_LEASE:
-        m.lease = kv_get_varint(&r)
-    m.mod_sub = <uint32_t>sub
-    m.size_code = <uint16_t>code
-    if r.bad or r.p != r.end or m.mod_main == 0 or m.mod_sub != sub or m.size_code != code:
+        meta.lease = kv_get_varint(&reader)
+    meta.mod_sub = <uint32_t>sub
+    meta.size_code = <uint16_t>code
+    if (reader.bad or reader.p != reader.end or meta.mod_main == 0 or meta.mod_sub != sub
+            or meta.size_code != code):
         return REC_CORRUPT
     return REC_OK
 
 
-cdef kv_slice meta_encode(uint8_t *space, const Meta *m) noexcept nogil:
+cdef kv_slice meta_encode(uint8_t *space, const Meta *meta) noexcept nogil:
     """Builds an entry in `space` (ENTRY_BYTES_MAX)."""
-    cdef uint8_t *p = kv_varint_write(kv_varint_write(space + 1, m.mod_main), m.mod_sub)
-    space[0] = m.depth
-    if m.flags & META_TOMBSTONE:
+    cdef uint8_t *p = kv_varint_write(kv_varint_write(space + 1, meta.mod_main), meta.mod_sub)
+    space[0] = meta.depth
+    if meta.flags & META_TOMBSTONE:
         space[0] |= ENTRY_TOMBSTONE
     else:
-        p = kv_varint_write(p, m.mod_main - m.create)
-        p = kv_varint_write(p, m.version)
-        p = kv_varint_write(p, m.size_code)
-    if m.lease:
+        p = kv_varint_write(p, meta.mod_main - meta.create)
+        p = kv_varint_write(p, meta.version)
+        p = kv_varint_write(p, meta.size_code)
+    if meta.lease:
         space[0] |= ENTRY_LEASE
-        p = kv_varint_write(p, m.lease)
+        p = kv_varint_write(p, meta.lease)
     return kv_slice(space, p - space)
 
 
@@ -202,13 +203,14 @@ cdef int link_write(const kv_store *ops, void *txn, const Place *place,
     return ops.put(txn, place.tree, place.name, kv_slice(&value[0], LINK_BYTES))
 
 
-cdef int read_long_key(const kv_store *ops, void *txn, const Meta *m, kv_slice *key) noexcept nogil:
+cdef int read_long_key(const kv_store *ops, void *txn, const Meta *meta,
+                       kv_slice *key) noexcept nogil:
     cdef Record rec
-    cdef int rc = read_head(ops, txn, m.mod_main, m.mod_sub, &rec) or key_of_kv(rec.kv, key)
+    cdef int rc = read_head(ops, txn, meta.mod_main, meta.mod_sub, &rec) or key_of_kv(rec.kv, key)
     return REC_CORRUPT if rc == REC_OK and key.n <= SHORT_KEY_MAX else required(rc)
 
 
-cdef bint has_longer_key(const kv_store *ops, void *txn, const Meta *m,
+cdef bint has_longer_key(const kv_store *ops, void *txn, const Meta *meta,
                          size_t key_n) noexcept nogil:
     """Returns whether the size of the record's first chunk shows that its key is longer.
 
@@ -216,8 +218,8 @@ cdef bint has_longer_key(const kv_store *ops, void *txn, const Meta *m,
     """
     cdef uint8_t space[REC_KEY_BYTES]
     cdef kv_slice chunk
-    return (ops.get(txn, TREE_REVS, record_key(space, m.mod_main, m.mod_sub, 0), &chunk) == REC_OK
-            and chunk.n > key_n + BESIDE_KEY_BYTES_MAX)
+    return (ops.get(txn, TREE_REVS, record_key(space, meta.mod_main, meta.mod_sub, 0), &chunk)
+            == REC_OK and chunk.n > key_n + BESIDE_KEY_BYTES_MAX)
 
 
 cdef int follow_links(const kv_store *ops, void *txn, kv_slice key, int added, Place *place,
@@ -260,12 +262,12 @@ cdef int long_get(const kv_store *ops, void *txn, kv_slice key, Place *place,
 
 
 cdef int entry_put(const kv_store *ops, void *txn, int tree, kv_slice name,
-                   const Meta *m) noexcept nogil:
+                   const Meta *meta) noexcept nogil:
     cdef uint8_t space[ENTRY_BYTES_MAX]
-    return ops.put(txn, tree, name, meta_encode(space, m))
+    return ops.put(txn, tree, name, meta_encode(space, meta))
 
 
-cdef int make_place(const kv_store *ops, void *txn, kv_slice key, const Meta *m,
+cdef int make_place(const kv_store *ops, void *txn, kv_slice key, const Meta *meta,
                     Place *place) noexcept nogil:
     """Finds a place for a new long key. If another key has it, both move into a new node."""
     cdef kv_slice owner
@@ -276,8 +278,8 @@ cdef int make_place(const kv_store *ops, void *txn, kv_slice key, const Meta *m,
     if rc != REC_OK:
         return REC_OK if rc == REC_NONE else rc
     link.keys = 2
-    kv_store_be64(link.node.revision, m.mod_main)
-    kv_store_be32(&link.node.revision[8], m.mod_sub)
+    kv_store_be64(link.node.revision, meta.mod_main)
+    kv_store_be32(&link.node.revision[8], meta.mod_sub)
     rc = read_long_key(ops, txn, &other, &owner)
     if rc != REC_OK:
         return rc
@@ -312,15 +314,15 @@ cdef int index_get(const kv_store *ops, void *txn, kv_slice key, Meta *meta) noe
     return ops.get(txn, TREE_KEYS, key, &value) or meta_decode(value, meta)
 
 
-cdef int index_write(const kv_store *ops, void *txn, kv_slice key, const Meta *m) noexcept nogil:
+cdef int index_write(const kv_store *ops, void *txn, kv_slice key, const Meta *meta) noexcept nogil:
     cdef Place place
     cdef Meta old
     if key.n <= SHORT_KEY_MAX:
-        return entry_put(ops, txn, TREE_KEYS, key, m)
+        return entry_put(ops, txn, TREE_KEYS, key, meta)
     cdef int rc = long_get(ops, txn, key, &place, &old)
     if rc == REC_NONE:
-        rc = make_place(ops, txn, key, m, &place)
-    return rc or entry_put(ops, txn, place.tree, place.name, m)
+        rc = make_place(ops, txn, key, meta, &place)
+    return rc or entry_put(ops, txn, place.tree, place.name, meta)
 
 
 cdef int index_remove(const kv_store *ops, void *txn, kv_slice key) noexcept nogil:
@@ -334,16 +336,16 @@ cdef int index_remove(const kv_store *ops, void *txn, kv_slice key) noexcept nog
             or ops.delete(txn, place.tree, place.name))
 
 
-cdef size_t meta_kv_bytes(size_t key_n, const Meta *m) noexcept nogil:
+cdef size_t meta_kv_bytes(size_t key_n, const Meta *meta) noexcept nogil:
     cdef KeyValue kv
-    if m.size_code == 0:
+    if meta.size_code == 0:
         return 0
     kv.key.n = key_n
-    kv.create_revision = <int64_t>m.create
-    kv.mod_revision = <int64_t>m.mod_main
-    kv.version = <int64_t>m.version
-    kv.value.n = m.size_code - 1
-    kv.lease = <int64_t>m.lease
+    kv.create_revision = <int64_t>meta.create
+    kv.mod_revision = <int64_t>meta.mod_main
+    kv.version = <int64_t>meta.version
+    kv.value.n = meta.size_code - 1
+    kv.lease = <int64_t>meta.lease
     return kv_size(&kv)
 
 
@@ -397,9 +399,9 @@ cdef bint free_version(const kv_store *ops, void *txn, kv_slice key,
                        const Record *rec) except -1 nogil:
     cdef uint8_t space[HIST_KEY_BYTES]
     cdef uint32_t chunk
-    cdef Meta m
-    cdef bint is_last = (rec.flags & REC_TOMBSTONE != 0 and exists(index_get(ops, txn, key, &m))
-                         and m.mod_main == rec.main and m.mod_sub == rec.sub)
+    cdef Meta meta
+    cdef bint is_last = (rec.flags & REC_TOMBSTONE != 0 and exists(index_get(ops, txn, key, &meta))
+                         and meta.mod_main == rec.main and meta.mod_sub == rec.sub)
     if is_last:
         must(index_remove(ops, txn, key))       # before its record (invariant 2)
     for chunk in range(record_chunks(rec)):
@@ -647,24 +649,24 @@ cdef int iter_next(IndexIter *it) noexcept nogil:
 
 # --- for tests and benchmarks -------------------------------------------------------------------
 
-cdef tuple as_tuple(const Meta *m):
-    return (m.mod_main, m.mod_sub, m.create, m.version, m.lease,
-            bool(m.flags & META_TOMBSTONE), m.depth)
+cdef tuple as_tuple(const Meta *meta):
+    return (meta.mod_main, meta.mod_sub, meta.create, meta.version, meta.lease,
+            bool(meta.flags & META_TOMBSTONE), meta.depth)
 
 
 def get(ReadTxn txn not None, bytes key not None):
     """Returns the key's entry (main, sub, create, version, lease, tombstone, depth), or None."""
-    cdef Meta m
-    return as_tuple(&m) if exists(index_get(txn.ops, txn.txn, slice_of(key), &m)) else None
+    cdef Meta meta
+    return as_tuple(&meta) if exists(index_get(txn.ops, txn.txn, slice_of(key), &meta)) else None
 
 
 def at(ReadTxn txn not None, bytes key not None, uint64_t revision, uint64_t floor=0):
     """Returns ((main, sub) or None, steps) for the key's record that is visible at `revision`."""
-    cdef Meta m
+    cdef Meta meta
     cdef uint64_t main
     cdef uint32_t sub, steps = 0
-    rc = (index_get(txn.ops, txn.txn, slice_of(key), &m)
-          or index_at(txn.ops, txn.txn, slice_of(key), &m, revision, floor, &main, &sub, &steps))
+    rc = (index_get(txn.ops, txn.txn, slice_of(key), &meta)
+          or index_at(txn.ops, txn.txn, slice_of(key), &meta, revision, floor, &main, &sub, &steps))
     return ((main, sub), steps) if exists(rc) else (None, steps)
 
 

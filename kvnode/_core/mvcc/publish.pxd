@@ -6,4 +6,4 @@ from kvnode._core.mvcc.writer cimport Writer
 
 # Executes a publication and returns CODE_OK, or refuses it without writing. The caller ends the
 # request (writer_end).
-cdef int publish(Writer *w, Budget *budget, const Publication *p) except -1 nogil
+cdef int publish(Writer *writer, Budget *budget, const Publication *publication) except -1 nogil

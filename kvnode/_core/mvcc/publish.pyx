@@ -87,30 +87,30 @@ cdef bint matches(const KeyPattern *pattern, kv_slice key, int64_t *ticks_left) 
     return True
 
 
-cdef bint covers(const Publication *p, const Guard *guard, const IndexIter *it,
+cdef bint covers(const Publication *publication, const Guard *guard, const IndexIter *it,
                  int64_t *ticks_left) noexcept nogil:
     """Returns whether the guard applies to this live key. Meaningless if the ticks run out."""
     cdef size_t i
     if guard.range_end.n == 0:
         return True
-    if it.meta.lease or (guard.allow_new and <int64_t>it.meta.create > p.revision):
+    if it.meta.lease or (guard.allow_new and <int64_t>it.meta.create > publication.revision):
         return False
-    for i in range(p.excluded_n):
-        if matches(&p.excluded[i], it.key, ticks_left):
+    for i in range(publication.excluded_n):
+        if matches(&publication.excluded[i], it.key, ticks_left):
             return False
     return True
 
 
-cdef int check_guard(Writer *w, const Publication *p, const Guard *guard,
+cdef int check_guard(Writer *writer, const Publication *publication, const Guard *guard,
                      int64_t *ticks_left) except -1 nogil:
     cdef int64_t count = 0
     cdef int code = CODE_OK
     cdef IndexIter it
-    writer_scan(w, &it, guard.key, guard.range_end)
+    writer_scan(writer, &it, guard.key, guard.range_end)
     while code == CODE_OK and exists(iter_next(&it)):
-        if meta_live(&it.meta) and covers(p, guard, &it, ticks_left):
+        if meta_live(&it.meta) and covers(publication, guard, &it, ticks_left):
             count += 1
-            if <int64_t>it.meta.mod_main > p.revision:
+            if <int64_t>it.meta.mod_main > publication.revision:
                 code = CODE_CONFLICT
         if ticks_left[0] < 0:
             code = CODE_TOO_MUCH_WORK
@@ -118,32 +118,33 @@ cdef int check_guard(Writer *w, const Publication *p, const Guard *guard,
     return code or (CODE_OK if count == guard.count else CODE_CONFLICT)
 
 
-cdef int check_guards(Writer *w, Budget *budget, const Publication *p) except -1 nogil:
+cdef int check_guards(Writer *writer, Budget *budget,
+                      const Publication *publication) except -1 nogil:
     cdef int64_t ticks = work_limit(budget) * TICKS_PER_UNIT if budget.work_max else INT64_MAX
     cdef int64_t ticks_left = ticks
-    cdef Items guards = p.guards
+    cdef Items guards = publication.guards
     cdef Guard guard
     cdef int code = charge_fully(budget, guards.count * COST_LOOKUP)
     while code == CODE_OK and next_guard(&guards, &guard):
-        code = check_guard(w, p, &guard, &ticks_left)
+        code = check_guard(writer, publication, &guard, &ticks_left)
     return charge_fully(budget, (ticks - ticks_left) // TICKS_PER_UNIT) or code
 
 
 # --- changes --------------------------------------------------------------------------------------
 
-cdef int check_change(Writer *w, const Publication *p, kv_slice key, const PutReq *put,
-                      uint64_t *size) except -1 nogil:
+cdef int check_change(Writer *writer, const Publication *publication, kv_slice key,
+                      const PutReq *put, uint64_t *size) except -1 nogil:
     """Checks a put or, if `put` is NULL, a delete. Adds its key and both values to *size."""
     cdef kv_slice old = kv_slice(NULL, 0)
     cdef Meta meta
-    if exists(index_get(w.ops, w.txn, key, &meta)) and meta_live(&meta):
-        if 0 < p.revision < <int64_t>meta.mod_main:
+    if exists(index_get(writer.ops, writer.txn, key, &meta)) and meta_live(&meta):
+        if 0 < publication.revision < <int64_t>meta.mod_main:
             return CODE_CONFLICT
         if meta.size_code:
             old.n = meta.size_code - 1
         else:
-            read_value(w, &meta, &old)
-    elif put == NULL and p.revision:
+            read_value(writer, &meta, &old)
+    elif put == NULL and publication.revision:
         return CODE_CONFLICT
     size[0] += key.n + old.n
     if put != NULL:
@@ -151,48 +152,54 @@ cdef int check_change(Writer *w, const Publication *p, kv_slice key, const PutRe
     return CODE_REQUEST_TOO_LARGE if size[0] > bytes_max else CODE_OK
 
 
-cdef int check_changes(Writer *w, Budget *budget, const Publication *p) except -1 nogil:
-    cdef Items puts = p.puts, deletes = p.deletes
-    cdef uint64_t size = 0, stored = p.message.n if puts.count else 0
+cdef int check_changes(Writer *writer, Budget *budget,
+                       const Publication *publication) except -1 nogil:
+    cdef Items puts = publication.puts, deletes = publication.deletes
+    cdef uint64_t size = 0, stored = publication.message.n if puts.count else 0
     cdef PutReq put
     cdef kv_slice key
     cdef int code = CODE_OK
     while code == CODE_OK and next_put(&puts, &put):
-        code = check_change(w, p, put.key, &put, &size) or admit_put(w, budget, &put, &stored)
+        code = (check_change(writer, publication, put.key, &put, &size)
+                or admit_put(writer, budget, &put, &stored))
     while code == CODE_OK and next_delete(&deletes, &key):
-        code = check_change(w, p, key, NULL, &size) or charge_work(budget, write_cost(key.n))
+        code = (check_change(writer, publication, key, NULL, &size)
+                or charge_work(budget, write_cost(key.n)))
     return code or charge_space(budget, stored)
 
 
-cdef bint keeps_message(Writer *w, Budget *budget, const Publication *p) except -1 nogil:
+cdef bint keeps_message(Writer *writer, Budget *budget,
+                        const Publication *publication) except -1 nogil:
     """Charges the message of deletes if it fits. With puts, check_changes has charged it."""
-    cdef Items deletes = p.deletes
+    cdef Items deletes = publication.deletes
     cdef kv_slice key
     cdef Meta meta
-    if p.puts.count:
+    if publication.puts.count:
         return True
     while next_delete(&deletes, &key):
-        if exists(index_get(w.ops, w.txn, key, &meta)) and meta_live(&meta):
-            return charge_space(budget, p.message.n) == CODE_OK
+        if exists(index_get(writer.ops, writer.txn, key, &meta)) and meta_live(&meta):
+            return charge_space(budget, publication.message.n) == CODE_OK
     return False
 
 
-cdef int publish(Writer *w, Budget *budget, const Publication *p) except -1 nogil:
-    cdef Items puts = p.puts, deletes = p.deletes
+cdef int publish(Writer *writer, Budget *budget, const Publication *publication) except -1 nogil:
+    cdef Items puts = publication.puts, deletes = publication.deletes
     cdef DeleteReq delete = DeleteReq(kv_slice(NULL, 0), kv_slice(NULL, 0), False)
     cdef PutReq put
-    if p.revision > w.revision:
+    if publication.revision > writer.revision:
         return CODE_FUTURE_REV
     budget.writeless = puts.count + deletes.count == 0
-    cdef int code = check_guards(w, budget, p) or check_changes(w, budget, p)
+    cdef int code = (check_guards(writer, budget, publication)
+                     or check_changes(writer, budget, publication))
     if code != CODE_OK:
         return code
-    if p.message.n and keeps_message(w, budget, p):
-        w.signature.message = p.message
+    if publication.message.n and keeps_message(writer, budget, publication):
+        writer.signature.message = publication.message
     while next_put(&puts, &put):
-        write_put(w, &put, NULL, NULL)
+        write_put(writer, &put, NULL, NULL)
     while next_delete(&deletes, &delete.key):
-        write_delete(w, &delete, NULL, NULL)
-    if w.signature.message.n:
-        must(hold_message(w.ops, w.txn, w.revision + 1, p.message, w.sub))
+        write_delete(writer, &delete, NULL, NULL)
+    if writer.signature.message.n:
+        must(hold_message(writer.ops, writer.txn, writer.revision + 1, publication.message,
+                          writer.sub))
     return CODE_OK

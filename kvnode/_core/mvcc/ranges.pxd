@@ -66,33 +66,33 @@ ctypedef struct RangePosition:
     int64_t count
     int64_t emitted
 
-cdef inline bint has_filters(const RangeReq *r) noexcept nogil:
-    return (r.min_mod_revision != 0 or r.max_mod_revision != 0
-            or r.min_create_revision != 0 or r.max_create_revision != 0)
+cdef inline bint has_filters(const RangeReq *request) noexcept nogil:
+    return (request.min_mod_revision != 0 or request.max_mod_revision != 0
+            or request.min_create_revision != 0 or request.max_create_revision != 0)
 
 # Returns CODE_OK, or CODE_FUTURE_REV or CODE_COMPACTED, after which range_step must not be called.
-# On success, appends the header `h` (unless NULL) with revision = current to `out`.
-cdef int range_init(RangeState *st, const RangeReq *req, int64_t current, int64_t compacted,
-                    const RespHeader *h, kv_buf *out) noexcept nogil
+# On success, appends the header `header` (unless NULL) with revision = current to `out`.
+cdef int range_init(RangeState *state, const RangeReq *req, int64_t current, int64_t compacted,
+                    const RespHeader *header, kv_buf *out) noexcept nogil
 
 # Appends to `out` until about work_max units (shared/work) or bytes_max are spent; 0 = unbounded.
 # Returns REC_OK when the response is complete, or RANGE_MORE; the next call may use a newer
 # snapshot. `floor` is the freed revision of this snapshot. If it is above the Range's revision, the
 # result is REC_NONE, and the caller responds with CODE_COMPACTED.
-cdef int range_step(RangeState *st, const kv_store *ops, void *txn, int64_t floor,
+cdef int range_step(RangeState *state, const kv_store *ops, void *txn, int64_t floor,
                     uint64_t work_max, size_t bytes_max, kv_buf *out) noexcept nogil
-cdef void range_free(RangeState *st) noexcept nogil
+cdef void range_free(RangeState *state) noexcept nogil
 # These save and restore the position. The caller frees saved.at. A sort is never repeated: going
 # back to a position before the sort leads to the first sorted item. Both functions start a new
 # message, so they forget which stamps were sent.
-cdef int range_save(RangeState *st, RangePosition *saved) noexcept nogil
-cdef int range_back(RangeState *st, const RangePosition *saved) noexcept nogil
+cdef int range_save(RangeState *state, RangePosition *saved) noexcept nogil
+cdef int range_back(RangeState *state, const RangePosition *saved) noexcept nogil
 
 # Executes a whole Range and appends the RangeResponse to `out`. *code is as for range_init; a
 # refused request appends nothing. After a failure the caller truncates `out`. In a Txn that has
 # written, `current` is the revision of those writes. `buf` is scratch space for chunked values.
 cdef int range_execute(const kv_store *ops, void *txn, const RangeReq *req, int64_t current,
-                       int64_t compacted, int64_t floor, const RespHeader *h, Gaps *gaps,
+                       int64_t compacted, int64_t floor, const RespHeader *header, Gaps *gaps,
                        kv_buf *buf, kv_buf *out, int *code) noexcept nogil
 
 cdef enum:
@@ -123,7 +123,7 @@ cdef class RangeReader:
     cdef int refresh_c(self) noexcept nogil
     cdef void close_c(self) noexcept nogil
 
-# Executes a KIND_RANGE on the reader's snapshot, sets h.revision, and returns CODE_*.
+# Executes a KIND_RANGE on the reader's snapshot, sets header.revision, and returns CODE_*.
 # The response is appended to `out` only for CODE_OK.
 cdef int reader_serve(RangeReader reader, int kind, const uint8_t *body, size_t n,
-                      RespHeader *h, kv_buf *out) noexcept nogil
+                      RespHeader *header, kv_buf *out) noexcept nogil

@@ -96,31 +96,31 @@ ctypedef struct Seen:
 
 # --- the request's meaning ----------------------------------------------------------------------
 
-cdef inline bint passes_filters(const RangeReq *r, const Seen *s) noexcept nogil:
-    cdef int64_t mod = <int64_t>s.main
-    return not ((r.max_mod_revision != 0 and mod > r.max_mod_revision)
-                or (r.min_mod_revision != 0 and mod < r.min_mod_revision)
-                or (r.max_create_revision != 0 and s.create > r.max_create_revision)
-                or (r.min_create_revision != 0 and s.create < r.min_create_revision))
+cdef inline bint passes_filters(const RangeReq *request, const Seen *seen) noexcept nogil:
+    cdef int64_t mod = <int64_t>seen.main
+    return not ((request.max_mod_revision != 0 and mod > request.max_mod_revision)
+                or (request.min_mod_revision != 0 and mod < request.min_mod_revision)
+                or (request.max_create_revision != 0 and seen.create > request.max_create_revision)
+                or (request.min_create_revision != 0 and seen.create < request.min_create_revision))
 
 
-cdef inline int keys_mode_of(const RangeReq *r) noexcept nogil:
-    if not r.keys_only:
+cdef inline int keys_mode_of(const RangeReq *request) noexcept nogil:
+    if not request.keys_only:
         return KEYS_NO
-    return KEYS_LEASE if r.sort_target == SORT_BY_VALUE else KEYS_BARE
+    return KEYS_LEASE if request.sort_target == SORT_BY_VALUE else KEYS_BARE
 
 
-cdef int start_response(const RangeReq *r, int64_t current, int64_t compacted, const RespHeader *h,
-                        kv_buf *out, int64_t *at) noexcept nogil:
+cdef int start_response(const RangeReq *request, int64_t current, int64_t compacted,
+                        const RespHeader *header, kv_buf *out, int64_t *at) noexcept nogil:
     """Sets *at to the revision to read and appends the header. Returns CODE_*."""
     cdef RespHeader head
-    if r.revision > current:
+    if request.revision > current:
         return CODE_FUTURE_REV
-    at[0] = r.revision if r.revision > 0 else current
+    at[0] = request.revision if request.revision > 0 else current
     if at[0] < compacted:
         return CODE_COMPACTED
-    if h != NULL:
-        head = h[0]
+    if header != NULL:
+        head = header[0]
         head.revision = current
         put_header(out, &head)
     return CODE_OK
@@ -128,11 +128,11 @@ cdef int start_response(const RangeReq *r, int64_t current, int64_t compacted, c
 
 # --- one key ------------------------------------------------------------------------------------
 
-cdef inline int64_t optional_field(kv_rd *r, uint8_t tag) noexcept nogil:
-    if r.p == r.end or r.p[0] != tag:
+cdef inline int64_t optional_field(kv_rd *reader, uint8_t tag) noexcept nogil:
+    if reader.p == reader.end or reader.p[0] != tag:
         return 0
-    r.p += 1
-    return kv_get_varint(r)
+    reader.p += 1
+    return kv_get_varint(reader)
 
 
 cdef int read_fields(const kv_store *ops, void *txn, Seen *seen, kv_slice *key) noexcept nogil:
@@ -141,11 +141,11 @@ cdef int read_fields(const kv_store *ops, void *txn, Seen *seen, kv_slice *key) 
     cdef int rc = read_head(ops, txn, seen.main, seen.sub, &rec) or key_of_kv(rec.kv, key)
     if rc != REC_OK:
         return required(rc)
-    cdef kv_rd r = kv_rd(key.p + key.n, rec.kv.p + rec.kv.n, False)
-    seen.create = optional_field(&r, TAG_KEY_VALUE_CREATE_REVISION)
-    optional_field(&r, TAG_KEY_VALUE_MOD_REVISION)
-    seen.version = optional_field(&r, TAG_KEY_VALUE_VERSION)
-    return REC_CORRUPT if r.bad else REC_OK
+    cdef kv_rd reader = kv_rd(key.p + key.n, rec.kv.p + rec.kv.n, False)
+    seen.create = optional_field(&reader, TAG_KEY_VALUE_CREATE_REVISION)
+    optional_field(&reader, TAG_KEY_VALUE_MOD_REVISION)
+    seen.version = optional_field(&reader, TAG_KEY_VALUE_VERSION)
+    return REC_CORRUPT if reader.bad else REC_OK
 
 
 cdef int find_version(const kv_store *ops, void *txn, kv_slice key, const Meta *meta, uint64_t at,
@@ -162,13 +162,13 @@ cdef int find_version(const kv_store *ops, void *txn, kv_slice key, const Meta *
     return read_fields(ops, txn, seen, &key) if rc == REC_OK and fields else rc
 
 
-cdef void add_bare(kv_buf *out, kv_slice key, const Seen *s) noexcept nogil:
-    cdef KeyValue kv = KeyValue(key, s.create, s.main, s.version, kv_slice(NULL, 0), 0)
+cdef void add_bare(kv_buf *out, kv_slice key, const Seen *seen) noexcept nogil:
+    cdef KeyValue kv = KeyValue(key, seen.create, seen.main, seen.version, kv_slice(NULL, 0), 0)
     cdef size_t n = kv_size(&kv)
-    cdef uint8_t *d = kv_buf_grow(out, 1 + kv_varint_size(n) + n)
-    if d != NULL:
-        d[0] = TAG_RANGE_RESPONSE_KVS
-        kv_write(kv_varint_write(d + 1, n), &kv)
+    cdef uint8_t *dst = kv_buf_grow(out, 1 + kv_varint_size(n) + n)
+    if dst != NULL:
+        dst[0] = TAG_RANGE_RESPONSE_KVS
+        kv_write(kv_varint_write(dst + 1, n), &kv)
 
 
 cdef inline bint is_key(kv_slice kv, kv_slice key) noexcept nogil:
@@ -177,16 +177,16 @@ cdef inline bint is_key(kv_slice kv, kv_slice key) noexcept nogil:
     return kv.n >= lead + key.n and memcmp(kv.p + lead, key.p, key.n) == 0
 
 
-cdef int emit_plain(const kv_store *ops, void *txn, int keys_mode, kv_slice key, Seen *s,
+cdef int emit_plain(const kv_store *ops, void *txn, int keys_mode, kv_slice key, Seen *seen,
                     kv_buf *scratch, kv_buf *out) noexcept nogil:
     cdef Record rec
     cdef int rc
     if keys_mode == KEYS_BARE:
-        rc = REC_OK if key.n else read_fields(ops, txn, s, &key)
+        rc = REC_OK if key.n else read_fields(ops, txn, seen, &key)
         if rc == REC_OK:
-            add_bare(out, key, s)
+            add_bare(out, key, seen)
         return rc
-    rc = read_record(ops, txn, s.main, s.sub, &rec, scratch)
+    rc = read_record(ops, txn, seen.main, seen.sub, &rec, scratch)
     if rc != REC_OK:
         return required(rc)
     if key.n and not is_key(rec.kv, key):
@@ -198,11 +198,11 @@ cdef int emit_plain(const kv_store *ops, void *txn, int keys_mode, kv_slice key,
     return REC_OK
 
 
-cdef int add_stamp(const kv_store *ops, void *txn, const Seen *s, size_t at,
+cdef int add_stamp(const kv_store *ops, void *txn, const Seen *seen, size_t at,
                    kv_buf *out) noexcept nogil:
     """Adds the stamp to the `kvs` field that starts at `at` and ends `out`."""
     cdef Record rec
-    cdef int rc = read_head(ops, txn, s.main, s.sub, &rec)
+    cdef int rc = read_head(ops, txn, seen.main, seen.sub, &rec)
     if rc != REC_OK or out.err:
         return required(rc)
     cdef kv_rd field = kv_rd(out.p + at + 1, out.p + out.n, False)
@@ -216,105 +216,106 @@ cdef int add_stamp(const kv_store *ops, void *txn, const Seen *s, size_t at,
     return rc
 
 
-cdef inline int emit(const kv_store *ops, void *txn, const RangeReq *req, kv_slice key, Seen *s,
+cdef inline int emit(const kv_store *ops, void *txn, const RangeReq *req, kv_slice key, Seen *seen,
                      bint with_stamp, kv_buf *scratch, kv_buf *out) noexcept nogil:
     """Appends one `kvs` field. `key` is empty for a sorted item, whose key is in the record."""
     cdef size_t at = out.n
-    cdef int rc = emit_plain(ops, txn, keys_mode_of(req), key, s, scratch, out)
-    return add_stamp(ops, txn, s, at, out) if with_stamp and rc == REC_OK else rc
+    cdef int rc = emit_plain(ops, txn, keys_mode_of(req), key, seen, scratch, out)
+    return add_stamp(ops, txn, seen, at, out) if with_stamp and rc == REC_OK else rc
 
 
-cdef int emit_or_measure(RangeState *st, const kv_store *ops, void *txn, kv_slice key, Seen *s,
-                         kv_buf *out) noexcept nogil:
-    """Emits a key or, while sizing, adds the size of its field to st.size."""
+cdef int emit_or_measure(RangeState *state, const kv_store *ops, void *txn, kv_slice key,
+                         Seen *seen, kv_buf *out) noexcept nogil:
+    """Emits a key or, while sizing, adds the size of its field to state.size."""
     cdef Record rec
     cdef int rc
     cdef bint with_stamp = False
-    if st.req.stamps and revisions_add(&st.stamped, s.main, &with_stamp) != REC_OK:
+    if state.req.stamps and revisions_add(&state.stamped, seen.main, &with_stamp) != REC_OK:
         return REC_NOMEM
-    st.emitted += 1
-    if not st.sizing:
-        return emit(ops, txn, st.req, key, s, with_stamp, &st.scratch, out)
-    kv_buf_clear(&st.scratch2)
-    if st.keys_mode != KEYS_NO:
-        rc = emit(ops, txn, st.req, key, s, with_stamp, &st.scratch, &st.scratch2)
-        st.size += st.scratch2.n
-        return REC_NOMEM if st.scratch2.err else rc
-    if s.kv_bytes == 0 or with_stamp:
-        rc = read_head(ops, txn, s.main, s.sub, &rec)
+    state.emitted += 1
+    if not state.sizing:
+        return emit(ops, txn, state.req, key, seen, with_stamp, &state.scratch, out)
+    kv_buf_clear(&state.scratch2)
+    if state.keys_mode != KEYS_NO:
+        rc = emit(ops, txn, state.req, key, seen, with_stamp, &state.scratch, &state.scratch2)
+        state.size += state.scratch2.n
+        return REC_NOMEM if state.scratch2.err else rc
+    if seen.kv_bytes == 0 or with_stamp:
+        rc = read_head(ops, txn, seen.main, seen.sub, &rec)
         if rc == REC_OK and with_stamp:
-            rc = append_stamp(ops, txn, &rec, &st.scratch2)
+            rc = append_stamp(ops, txn, &rec, &state.scratch2)
         if rc != REC_OK:
             return required(rc)
-        s.kv_bytes = rec.kv_bytes
-    cdef size_t n = s.kv_bytes + st.scratch2.n
-    st.size += 1 + kv_varint_size(n) + n
-    return REC_NOMEM if st.scratch2.err else REC_OK
+        seen.kv_bytes = rec.kv_bytes
+    cdef size_t n = seen.kv_bytes + state.scratch2.n
+    state.size += 1 + kv_varint_size(n) + n
+    return REC_NOMEM if state.scratch2.err else REC_OK
 
 
 # --- slices -------------------------------------------------------------------------------------
 
-cdef int range_init(RangeState *st, const RangeReq *req, int64_t current, int64_t compacted,
-                    const RespHeader *h, kv_buf *out) noexcept nogil:
-    memset(st, 0, sizeof(RangeState))
-    st.req = req
-    st.head_revision = current
-    cdef int code = start_response(req, current, compacted, h, out, &st.revision)
+cdef int range_init(RangeState *state, const RangeReq *req, int64_t current, int64_t compacted,
+                    const RespHeader *header, kv_buf *out) noexcept nogil:
+    memset(state, 0, sizeof(RangeState))
+    state.req = req
+    state.head_revision = current
+    cdef int code = start_response(req, current, compacted, header, out, &state.revision)
     if code != CODE_OK:
         return code
-    st.keys_mode = keys_mode_of(req)
-    st.limit = max(req.limit, 0)
+    state.keys_mode = keys_mode_of(req)
+    state.limit = max(req.limit, 0)
     if req.count_only:
-        st.phase = PHASE_COUNT
+        state.phase = PHASE_COUNT
     elif req.sort_target != SORT_BY_KEY or req.sort_order == SORT_DESCEND:
-        st.phase = PHASE_COLLECT
-        if req.sort_order == SORT_NONE and st.limit and not has_filters(req):      # rule 4
-            st.take = st.limit + 1 if st.limit < INT64_MAX else st.limit
+        state.phase = PHASE_COLLECT
+        if req.sort_order == SORT_NONE and state.limit and not has_filters(req):      # rule 4
+            state.take = state.limit + 1 if state.limit < INT64_MAX else state.limit
     else:
-        st.phase = PHASE_STREAM
+        state.phase = PHASE_STREAM
     return CODE_OK
 
 
-cdef void range_free(RangeState *st) noexcept nogil:
-    span_free(&st.span)
-    kv_buf_free(&st.sorter.later)
-    kv_buf_free(&st.at)
-    kv_buf_free(&st.scratch)
-    kv_buf_free(&st.scratch2)
-    revisions_clear(&st.stamped)
-    c_free(st.items)
-    st.items = NULL
-    st.items_n = st.items_cap = 0
+cdef void range_free(RangeState *state) noexcept nogil:
+    span_free(&state.span)
+    kv_buf_free(&state.sorter.later)
+    kv_buf_free(&state.at)
+    kv_buf_free(&state.scratch)
+    kv_buf_free(&state.scratch2)
+    revisions_clear(&state.stamped)
+    c_free(state.items)
+    state.items = NULL
+    state.items_n = state.items_cap = 0
 
 
-cdef int collect(RangeState *st, const kv_store *ops, void *txn, const Seen *s) noexcept nogil:
+cdef int collect(RangeState *state, const kv_store *ops, void *txn,
+                 const Seen *seen) noexcept nogil:
     cdef RangeItem *item
     cdef void *grown
     cdef size_t cap
-    if st.items_n == st.items_cap:
-        cap = st.items_cap * 2 if st.items_cap else 64
-        if st.items_bytes_max and cap * sizeof(RangeItem) > st.items_bytes_max:
-            cap = st.items_bytes_max // sizeof(RangeItem)
-            if cap <= st.items_n:
+    if state.items_n == state.items_cap:
+        cap = state.items_cap * 2 if state.items_cap else 64
+        if state.items_bytes_max and cap * sizeof(RangeItem) > state.items_bytes_max:
+            cap = state.items_bytes_max // sizeof(RangeItem)
+            if cap <= state.items_n:
                 return REC_NOMEM
-        grown = realloc(st.items, cap * sizeof(RangeItem))
+        grown = realloc(state.items, cap * sizeof(RangeItem))
         if grown == NULL:
             return REC_NOMEM
-        st.items = <RangeItem *>grown
-        st.items_cap = cap
-    item = &st.items[st.items_n]
-    item.main = s.main
-    item.sub = s.sub
-    item.lead[0] = s.kv_bytes
-    st.items_n += 1
-    if st.req.sort_target == SORT_BY_VERSION:
-        item.number = s.version
-    elif st.req.sort_target == SORT_BY_CREATE:
-        item.number = s.create
-    elif st.req.sort_target == SORT_BY_MOD:
-        item.number = <int64_t>s.main
-    elif st.req.sort_target == SORT_BY_VALUE:
-        return collect_value(st, ops, txn, item)
+        state.items = <RangeItem *>grown
+        state.items_cap = cap
+    item = &state.items[state.items_n]
+    item.main = seen.main
+    item.sub = seen.sub
+    item.lead[0] = seen.kv_bytes
+    state.items_n += 1
+    if state.req.sort_target == SORT_BY_VERSION:
+        item.number = seen.version
+    elif state.req.sort_target == SORT_BY_CREATE:
+        item.number = seen.create
+    elif state.req.sort_target == SORT_BY_MOD:
+        item.number = <int64_t>seen.main
+    elif state.req.sort_target == SORT_BY_VALUE:
+        return collect_value(state, ops, txn, item)
     return REC_OK
 
 
@@ -331,11 +332,11 @@ cdef int value_of(const kv_store *ops, void *txn, const RangeItem *item, kv_buf 
     return REC_OK
 
 
-cdef int collect_value(RangeState *st, const kv_store *ops, void *txn,
+cdef int collect_value(RangeState *state, const kv_store *ops, void *txn,
                        RangeItem *item) noexcept nogil:
     cdef kv_slice value
     cdef uint8_t space[LEAD_BYTES]
-    cdef int rc = value_of(ops, txn, item, &st.scratch, &value)
+    cdef int rc = value_of(ops, txn, item, &state.scratch, &value)
     if rc != REC_OK:
         return rc
     memset(space, 0, LEAD_BYTES)
@@ -347,106 +348,109 @@ cdef int collect_value(RangeState *st, const kv_store *ops, void *txn,
     return REC_OK
 
 
-cdef inline bint only_counts(const RangeState *st) noexcept nogil:
+cdef inline bint only_counts(const RangeState *state) noexcept nogil:
     """Returns whether the remaining keys matter only for the count."""
-    return st.phase == PHASE_COUNT or st.more or (st.take != 0 and <int64_t>st.items_n >= st.take)
+    return (state.phase == PHASE_COUNT or state.more
+            or (state.take != 0 and <int64_t>state.items_n >= state.take))
 
 
-cdef int choose_span(RangeState *st, const IndexIter *it) noexcept nogil:
+cdef int choose_span(RangeState *state, const IndexIter *it) noexcept nogil:
     """Looks for blocks to skip after the current key, if that is promising."""
-    if only_counts(st):
-        if st.span_sought:
+    if only_counts(state):
+        if state.span_sought:
             return REC_OK
-        st.span_sought = True
-    elif st.unseen < UNSEEN_MIN or st.unseen & (st.unseen - 1):
+        state.span_sought = True
+    elif state.unseen < UNSEEN_MIN or state.unseen & (state.unseen - 1):
         # Try only when `unseen` is a power of two, so that failed tries cost little.
         return REC_OK
     else:
-        st.unseen += 1
-    return span_choose(&st.span, it.ops, it.txn, it.key, st.req.range_end, st.revision,
-                       not st.span_sought)
+        state.unseen += 1
+    return span_choose(&state.span, it.ops, it.txn, it.key, state.req.range_end, state.revision,
+                       not state.span_sought)
 
 
-cdef int skip_blocks(RangeState *st, IndexIter *it, uint64_t until) noexcept nogil:
-    """Prepares st.span, and moves `it` past the span once it gets there.
+cdef int skip_blocks(RangeState *state, IndexIter *it, uint64_t until) noexcept nogil:
+    """Prepares state.span, and moves `it` past the span once it gets there.
 
     Returns REC_NONE if that ends the range, and RANGE_MORE if the span needs another slice.
     """
-    cdef int rc = choose_span(st, it) if st.span.state == SPAN_NONE else REC_OK
-    if rc == REC_OK and st.span.state == SPAN_REWINDING:
-        rc = span_rewind(&st.span, it.ops, it.txn, until)
-        if rc == REC_OK and st.span.state == SPAN_REWINDING:
+    cdef int rc = choose_span(state, it) if state.span.state == SPAN_NONE else REC_OK
+    if rc == REC_OK and state.span.state == SPAN_REWINDING:
+        rc = span_rewind(&state.span, it.ops, it.txn, until)
+        if rc == REC_OK and state.span.state == SPAN_REWINDING:
             return RANGE_MORE
-    if (rc != REC_OK or st.span.state != SPAN_READY
-            or kv_slice_cmp(it.key, kv_slice(st.span.low.p, st.span.low.n)) < 0):
+    if (rc != REC_OK or state.span.state != SPAN_READY
+            or kv_slice_cmp(it.key, kv_slice(state.span.low.p, state.span.low.n)) < 0):
         return rc
-    st.span.state = SPAN_NONE
-    if st.span.live and not only_counts(st):
+    state.span.state = SPAN_NONE
+    if state.span.live and not only_counts(state):
         return REC_OK                     # the blocks only seemed to be empty
-    st.count += st.span.live
-    st.unseen = 0
+    state.count += state.span.live
+    state.unseen = 0
     iter_close(it)
-    iter_init(it, it.ops, it.txn, kv_slice(st.span.high.p, st.span.high.n), st.req.range_end)
-    iter_use_gaps(it, st.gaps)
+    iter_init(it, it.ops, it.txn, kv_slice(state.span.high.p, state.span.high.n),
+              state.req.range_end)
+    iter_use_gaps(it, state.gaps)
     return iter_next(it)
 
 
-cdef int scan(RangeState *st, const kv_store *ops, void *txn, uint64_t floor, uint64_t until,
+cdef int scan(RangeState *state, const kv_store *ops, void *txn, uint64_t floor, uint64_t until,
               size_t bytes_max, kv_buf *out) noexcept nogil:
     """Scans the index to the end of the range (REC_OK) or of the budget (RANGE_MORE)."""
-    cdef const RangeReq *req = st.req
+    cdef const RangeReq *req = state.req
     cdef IndexIter it
     cdef Seen seen
     cdef size_t base = out.n
     # Each slice handles at least one key, even if finding that key uses up its budget.
     cdef bint advanced = False
     cdef uint32_t steps = 0
-    cdef bint filters = has_filters(req) and st.phase != PHASE_COUNT
-    cdef bint fields = (filters or st.keys_mode == KEYS_BARE
-                        or (st.phase == PHASE_COLLECT and req.sort_target != SORT_BY_VALUE))
+    cdef bint filters = has_filters(req) and state.phase != PHASE_COUNT
+    cdef bint fields = (filters or state.keys_mode == KEYS_BARE
+                        or (state.phase == PHASE_COLLECT and req.sort_target != SORT_BY_VALUE))
     cdef int rc = REC_OK
-    cdef kv_slice resume = kv_slice(st.at.p, st.at.n)
+    cdef kv_slice resume = kv_slice(state.at.p, state.at.n)
     iter_init(&it, ops, txn, resume if resume.n else req.key, req.range_end)
-    iter_use_gaps(&it, st.gaps)
+    iter_use_gaps(&it, state.gaps)
     while rc == REC_OK:
         rc = iter_next(&it)
         if rc != REC_OK:
             break
-        st.stopped = st.stop_hard and st.emitted >= st.stop_at
-        if (st.stopped or (advanced and work_done() >= until)
+        state.stopped = state.stop_hard and state.emitted >= state.stop_at
+        if (state.stopped or (advanced and work_done() >= until)
                 or (bytes_max and out.n - base >= bytes_max)):
             rc = RANGE_MORE
             break
-        rc = skip_blocks(st, &it, until)
+        rc = skip_blocks(state, &it, until)
         if rc != REC_OK:
             break
         advanced = True
-        rc = find_version(ops, txn, it.key, &it.meta, <uint64_t>st.revision, floor, fields, &seen, &steps)
+        rc = find_version(ops, txn, it.key, &it.meta, <uint64_t>state.revision, floor, fields,
+                          &seen, &steps)
         if rc == REC_NONE:
-            st.unseen += 1
+            state.unseen += 1
             rc = REC_OK
             continue
         if rc != REC_OK:
             break
-        st.count += 1
-        if st.phase == PHASE_COUNT or (filters and not passes_filters(req, &seen)):
+        state.count += 1
+        if state.phase == PHASE_COUNT or (filters and not passes_filters(req, &seen)):
             continue
-        if st.phase == PHASE_COLLECT:
-            if not st.take or <int64_t>st.items_n < st.take:
-                rc = collect(st, ops, txn, &seen)
-        elif st.limit and st.emitted >= st.limit:
-            st.more = True
-        elif st.stop_at and st.emitted >= st.stop_at:
-            st.stopped = True
-            st.count -= 1
+        if state.phase == PHASE_COLLECT:
+            if not state.take or <int64_t>state.items_n < state.take:
+                rc = collect(state, ops, txn, &seen)
+        elif state.limit and state.emitted >= state.limit:
+            state.more = True
+        elif state.stop_at and state.emitted >= state.stop_at:
+            state.stopped = True
+            state.count -= 1
             rc = RANGE_MORE
         else:
-            rc = emit_or_measure(st, ops, txn, it.key, &seen, out)
+            rc = emit_or_measure(state, ops, txn, it.key, &seen, out)
     if rc == RANGE_MORE:
         # The current entry was not processed, so the next slice starts with it.
-        kv_buf_clear(&st.at)
-        kv_put_bytes(&st.at, it.key.p, it.key.n)
-        if st.at.err:
+        kv_buf_clear(&state.at)
+        kv_put_bytes(&state.at, it.key.p, it.key.n)
+        if state.at.err:
             rc = REC_NOMEM
     iter_close(&it)
     return REC_OK if rc == REC_NONE else rc
@@ -455,33 +459,33 @@ cdef int scan(RangeState *st, const kv_store *ops, void *txn, uint64_t floor, ui
 # --- sorting ------------------------------------------------------------------------------------
 
 ctypedef struct SortCtx:
-    RangeState *st
+    RangeState *state
     const kv_store *ops
     void *txn
     int rc
 
 
 cdef inline void swap_items(void *ctx, size_t i, size_t j) noexcept nogil:
-    cdef RangeItem *items = (<SortCtx *>ctx).st.items
+    cdef RangeItem *items = (<SortCtx *>ctx).state.items
     cdef RangeItem first = items[i]
     items[i] = items[j]
     items[j] = first
 
 
 cdef bint number_less(void *ctx, size_t i, size_t j) noexcept nogil:
-    cdef RangeItem *items = (<SortCtx *>ctx).st.items
+    cdef RangeItem *items = (<SortCtx *>ctx).state.items
     return items[i].number < items[j].number
 
 
 cdef bint number_greater(void *ctx, size_t i, size_t j) noexcept nogil:
-    cdef RangeItem *items = (<SortCtx *>ctx).st.items
+    cdef RangeItem *items = (<SortCtx *>ctx).state.items
     return items[j].number < items[i].number
 
 
 cdef bint value_less(void *ctx, size_t i, size_t j) noexcept nogil:
-    cdef SortCtx *c = <SortCtx *>ctx
-    cdef RangeItem *a = &c.st.items[i]
-    cdef RangeItem *b = &c.st.items[j]
+    cdef SortCtx *sort = <SortCtx *>ctx
+    cdef RangeItem *a = &sort.state.items[i]
+    cdef RangeItem *b = &sort.state.items[j]
     cdef kv_slice va, vb
     if a.lead[0] != b.lead[0]:
         return a.lead[0] < b.lead[0]
@@ -489,120 +493,121 @@ cdef bint value_less(void *ctx, size_t i, size_t j) noexcept nogil:
         return a.lead[1] < b.lead[1]
     if a.lead_n <= LEAD_BYTES or b.lead_n <= LEAD_BYTES:
         return a.lead_n < b.lead_n        # one is the other's prefix
-    if c.rc == REC_OK:
-        c.rc = value_of(c.ops, c.txn, a, &c.st.scratch, &va)
-    if c.rc == REC_OK:
-        c.rc = value_of(c.ops, c.txn, b, &c.st.scratch2, &vb)
-    return c.rc == REC_OK and kv_slice_cmp(va, vb) < 0
+    if sort.rc == REC_OK:
+        sort.rc = value_of(sort.ops, sort.txn, a, &sort.state.scratch, &va)
+    if sort.rc == REC_OK:
+        sort.rc = value_of(sort.ops, sort.txn, b, &sort.state.scratch2, &vb)
+    return sort.rc == REC_OK and kv_slice_cmp(va, vb) < 0
 
 
 cdef bint value_greater(void *ctx, size_t i, size_t j) noexcept nogil:
     return value_less(ctx, j, i)
 
 
-cdef int sort_items(RangeState *st, const kv_store *ops, void *txn, uint64_t until) noexcept nogil:
-    cdef SortCtx c = SortCtx(st, ops, txn, REC_OK)
-    cdef bint down = st.req.sort_order == SORT_DESCEND
+cdef int sort_items(RangeState *state, const kv_store *ops, void *txn,
+                    uint64_t until) noexcept nogil:
+    cdef SortCtx sort = SortCtx(state, ops, txn, REC_OK)
+    cdef bint down = state.req.sort_order == SORT_DESCEND
     cdef less_fn less = number_greater if down else number_less
     cdef size_t i
-    if st.req.sort_target == SORT_BY_KEY:
+    if state.req.sort_target == SORT_BY_KEY:
         # The items are distinct and in key order, so reversing them is enough.
-        for i in range(st.items_n // 2):
-            swap_items(&c, i, st.items_n - 1 - i)
+        for i in range(state.items_n // 2):
+            swap_items(&sort, i, state.items_n - 1 - i)
         return REC_OK
-    if st.req.sort_target == SORT_BY_VALUE:
+    if state.req.sort_target == SORT_BY_VALUE:
         less = value_greater if down else value_less
-    cdef bint done = go_sort(&st.sorter, &c, st.items_n, less, swap_items, until)
-    if st.sorter.later.err:
+    cdef bint done = go_sort(&state.sorter, &sort, state.items_n, less, swap_items, until)
+    if state.sorter.later.err:
         return REC_NOMEM
-    return c.rc or (REC_OK if done else RANGE_MORE)
+    return sort.rc or (REC_OK if done else RANGE_MORE)
 
 
-cdef int emit_items(RangeState *st, const kv_store *ops, void *txn, uint64_t until,
+cdef int emit_items(RangeState *state, const kv_store *ops, void *txn, uint64_t until,
                     size_t bytes_max, kv_buf *out) noexcept nogil:
     cdef size_t base = out.n
     cdef Seen seen
     cdef int rc
     while True:
-        st.stopped = st.stop_hard and st.emitted >= st.stop_at
-        if st.stopped:
+        state.stopped = state.stop_hard and state.emitted >= state.stop_at
+        if state.stopped:
             return RANGE_MORE
-        if st.items_at >= st.items_n or (st.limit and st.emitted >= st.limit):
+        if state.items_at >= state.items_n or (state.limit and state.emitted >= state.limit):
             break
-        st.stopped = st.stop_at and st.emitted >= st.stop_at
-        if st.stopped or work_done() >= until or (bytes_max and out.n - base >= bytes_max):
+        state.stopped = state.stop_at and state.emitted >= state.stop_at
+        if state.stopped or work_done() >= until or (bytes_max and out.n - base >= bytes_max):
             return RANGE_MORE
-        seen.main = st.items[st.items_at].main
-        seen.sub = st.items[st.items_at].sub
+        seen.main = state.items[state.items_at].main
+        seen.sub = state.items[state.items_at].sub
         seen.kv_bytes = 0
-        if st.req.sort_target != SORT_BY_VALUE:
-            seen.kv_bytes = <size_t>st.items[st.items_at].lead[0]
-        rc = emit_or_measure(st, ops, txn, kv_slice(NULL, 0), &seen, out)
+        if state.req.sort_target != SORT_BY_VALUE:
+            seen.kv_bytes = <size_t>state.items[state.items_at].lead[0]
+        rc = emit_or_measure(state, ops, txn, kv_slice(NULL, 0), &seen, out)
         if rc != REC_OK:
             return rc
-        st.items_at += 1
+        state.items_at += 1
         count_work(WORK_STEP)
-    st.more = st.items_at < st.items_n
+    state.more = state.items_at < state.items_n
     return REC_OK
 
 
-cdef int range_step(RangeState *st, const kv_store *ops, void *txn, int64_t floor,
+cdef int range_step(RangeState *state, const kv_store *ops, void *txn, int64_t floor,
                     uint64_t work_max, size_t bytes_max, kv_buf *out) noexcept nogil:
     cdef uint64_t until = work_done() + work_max if work_max else UINT64_MAX
     cdef int rc
-    if st.phase == PHASE_DONE:
+    if state.phase == PHASE_DONE:
         return REC_OK
-    if floor > st.revision:
+    if floor > state.revision:
         return REC_NONE
-    if st.phase < PHASE_SORT:
-        rc = scan(st, ops, txn, <uint64_t>floor, until, bytes_max, out)
+    if state.phase < PHASE_SORT:
+        rc = scan(state, ops, txn, <uint64_t>floor, until, bytes_max, out)
         if rc != REC_OK:
             return rc
-        if st.phase == PHASE_COLLECT:
-            st.phase = PHASE_SORT
-    if st.phase == PHASE_SORT:
-        rc = sort_items(st, ops, txn, until)
+        if state.phase == PHASE_COLLECT:
+            state.phase = PHASE_SORT
+    if state.phase == PHASE_SORT:
+        rc = sort_items(state, ops, txn, until)
         if rc != REC_OK:
             return rc
-        st.phase = PHASE_EMIT
-    if st.phase == PHASE_EMIT:
-        rc = emit_items(st, ops, txn, until, bytes_max, out)
+        state.phase = PHASE_EMIT
+    if state.phase == PHASE_EMIT:
+        rc = emit_items(state, ops, txn, until, bytes_max, out)
         if rc != REC_OK:
             return rc
-    st.phase = PHASE_DONE
-    if st.sizing:
-        st.size += range_finish_size(st.req, st.more, st.count)
+    state.phase = PHASE_DONE
+    if state.sizing:
+        state.size += range_finish_size(state.req, state.more, state.count)
         return REC_OK
-    range_finish(out, st.req, st.more, st.count)
+    range_finish(out, state.req, state.more, state.count)
     return REC_NOMEM if out.err else REC_OK
 
 
-cdef int range_save(RangeState *st, RangePosition *saved) noexcept nogil:
-    revisions_clear(&st.stamped)
+cdef int range_save(RangeState *state, RangePosition *saved) noexcept nogil:
+    revisions_clear(&state.stamped)
     kv_buf_clear(&saved.at)
-    kv_put_bytes(&saved.at, st.at.p, st.at.n)
-    saved.items_at = st.items_at
-    saved.phase = st.phase
-    saved.count = st.count
-    saved.emitted = st.emitted
+    kv_put_bytes(&saved.at, state.at.p, state.at.n)
+    saved.items_at = state.items_at
+    saved.phase = state.phase
+    saved.count = state.count
+    saved.emitted = state.emitted
     return REC_NOMEM if saved.at.err else REC_OK
 
 
-cdef int range_back(RangeState *st, const RangePosition *saved) noexcept nogil:
-    revisions_clear(&st.stamped)
-    st.emitted = saved.emitted
-    st.stopped = False
-    if st.items != NULL:
-        st.phase = PHASE_EMIT             # the items stay sorted, and the count is known
-        st.items_at = saved.items_at
+cdef int range_back(RangeState *state, const RangePosition *saved) noexcept nogil:
+    revisions_clear(&state.stamped)
+    state.emitted = saved.emitted
+    state.stopped = False
+    if state.items != NULL:
+        state.phase = PHASE_EMIT             # the items stay sorted, and the count is known
+        state.items_at = saved.items_at
         return REC_OK
-    kv_buf_clear(&st.at)
-    kv_put_bytes(&st.at, saved.at.p, saved.at.n)
-    st.phase = saved.phase
-    st.count = saved.count
-    st.more = st.span_sought = False
-    st.span.state = SPAN_NONE
-    return REC_NOMEM if st.at.err else REC_OK
+    kv_buf_clear(&state.at)
+    kv_put_bytes(&state.at, saved.at.p, saved.at.n)
+    state.phase = saved.phase
+    state.count = saved.count
+    state.more = state.span_sought = False
+    state.span.state = SPAN_NONE
+    return REC_NOMEM if state.at.err else REC_OK
 
 
 # --- whole --------------------------------------------------------------------------------------
@@ -614,35 +619,36 @@ cdef int range_one(const kv_store *ops, void *txn, const RangeReq *req, int64_t 
     cdef Seen seen
     cdef uint32_t steps = 0
     cdef int rc = (index_get(ops, txn, req.key, &meta)
-                   or find_version(ops, txn, req.key, &meta, at, floor, fields=True, seen=&seen, steps=&steps))
+                   or find_version(ops, txn, req.key, &meta, at, floor, fields=True, seen=&seen,
+                                   steps=&steps))
     if rc == REC_OK and not req.count_only and passes_filters(req, &seen):
         rc = emit(ops, txn, req, req.key, &seen, req.stamps, scratch, out)
     if rc != REC_OK and rc != REC_NONE:
         return rc
-    range_finish(out, req, False, 1 if rc == REC_OK else 0)
+    range_finish(out, req, more=False, count=1 if rc == REC_OK else 0)
     return REC_NOMEM if out.err else REC_OK
 
 
 cdef int range_execute(const kv_store *ops, void *txn, const RangeReq *req, int64_t current,
-                       int64_t compacted, int64_t floor, const RespHeader *h, Gaps *gaps,
+                       int64_t compacted, int64_t floor, const RespHeader *header, Gaps *gaps,
                        kv_buf *buf, kv_buf *out, int *code) noexcept nogil:
-    cdef RangeState st
+    cdef RangeState state
     cdef int64_t at
     cdef int rc
     if req.range_end.n == 0:
-        code[0] = start_response(req, current, compacted, h, out, &at)
+        code[0] = start_response(req, current, compacted, header, out, &at)
         if code[0] != CODE_OK:
             return REC_OK
         return range_one(ops, txn, req, at, floor, buf, out)
-    code[0] = range_init(&st, req, current, compacted, h, out)
+    code[0] = range_init(&state, req, current, compacted, header, out)
     if code[0] != CODE_OK:
         return REC_OK
-    st.scratch = buf[0]
-    st.gaps = gaps
-    rc = range_step(&st, ops, txn, floor, work_max=0, bytes_max=0, out=out)
-    buf[0] = st.scratch
-    kv_buf_init(&st.scratch)
-    range_free(&st)
+    state.scratch = buf[0]
+    state.gaps = gaps
+    rc = range_step(&state, ops, txn, floor, work_max=0, bytes_max=0, out=out)
+    buf[0] = state.scratch
+    kv_buf_init(&state.scratch)
+    range_free(&state)
     return required(rc)                   # freeing never passes the compact revision
 
 
@@ -679,7 +685,7 @@ cdef int read_heads(const kv_store *ops, void *txn, Heads *heads) noexcept nogil
 
 
 cdef int reader_serve(RangeReader reader, int kind, const uint8_t *body, size_t n,
-                      RespHeader *h, kv_buf *out) noexcept nogil:
+                      RespHeader *header, kv_buf *out) noexcept nogil:
     cdef RangeReq req
     cdef size_t base = out.n
     cdef int code, rc
@@ -690,9 +696,9 @@ cdef int reader_serve(RangeReader reader, int kind, const uint8_t *body, size_t 
     code = decode_range(body, n, &req) or check_range(&req)
     if code != CODE_OK:
         return code
-    h.revision = <int64_t>reader.heads.revision
+    header.revision = <int64_t>reader.heads.revision
     rc = range_execute(&reader.store.ops, reader.txn, &req, <int64_t>reader.heads.revision,
-                       <int64_t>reader.heads.compacted, <int64_t>reader.heads.freed, h, NULL,
+                       <int64_t>reader.heads.compacted, <int64_t>reader.heads.freed, header, NULL,
                        &reader.scratch, out, &code)
     if rc != REC_OK:
         out.n = base
@@ -760,17 +766,17 @@ cdef class RangeReader:
     def serve(self, int kind, bytes body not None, uint64_t cluster_id=0, uint64_t member_id=0,
               uint64_t raft_term=0):
         """Executes one request on the current snapshot and returns (code, response)."""
-        cdef RespHeader h = RespHeader(cluster_id, member_id, 0, raft_term)
+        cdef RespHeader header = RespHeader(cluster_id, member_id, 0, raft_term)
         kv_buf_trim(&self.out, SCRATCH_KEEP)
-        code = reader_serve(self, kind, body, len(body), &h, &self.out)
+        code = reader_serve(self, kind, body, len(body), &header, &self.out)
         return code, self.out.p[:self.out.n]
 
     def serve_all(self, int kind, list bodies not None):
         """Executes the requests and discards the responses. For benchmarks."""
-        cdef RespHeader h = RespHeader(0, 0, 0, 0)
+        cdef RespHeader header = RespHeader(0, 0, 0, 0)
         kv_buf_trim(&self.out, SCRATCH_KEEP)
         for body in bodies:
-            reader_serve(self, kind, <bytes?>body, len(<bytes>body), &h, &self.out)
+            reader_serve(self, kind, <bytes?>body, len(<bytes>body), &header, &self.out)
 
 
 # --- for tests and benchmarks -------------------------------------------------------------------
@@ -784,29 +790,29 @@ cdef class LongRange:
     cdef RangeReader reader
     cdef bytes body
     cdef RangeReq req
-    cdef RangeState st
+    cdef RangeState state
     cdef kv_buf out
     cdef readonly int code
     cdef readonly bint done
 
     def __cinit__(self, RangeReader reader not None, bytes body not None, size_t items_bytes_max=0):
-        cdef RespHeader h = RespHeader(0, 0, 0, 0)
+        cdef RespHeader header = RespHeader(0, 0, 0, 0)
         self.reader = reader
         self.body = body
         self.code = decode_range(body, len(body), &self.req) or check_range(&self.req)
         if self.code == CODE_OK:
-            self.code = range_init(&self.st, &self.req, <int64_t>reader.heads.revision,
-                                   <int64_t>reader.heads.compacted, &h, &self.out)
-        self.st.items_bytes_max = items_bytes_max
+            self.code = range_init(&self.state, &self.req, <int64_t>reader.heads.revision,
+                                   <int64_t>reader.heads.compacted, &header, &self.out)
+        self.state.items_bytes_max = items_bytes_max
         self.done = self.code != CODE_OK
 
     def __dealloc__(self):
-        range_free(&self.st)
+        range_free(&self.state)
         kv_buf_free(&self.out)
 
     @property
     def revision(self):
-        return self.st.revision
+        return self.state.revision
 
     def step(self, unsigned long long work_max, size_t bytes_max):
         """Runs one slice. Returns True when the response is complete or `code` is set.
@@ -818,7 +824,7 @@ cdef class LongRange:
             return True
         if self.reader.txn == NULL:
             raise DiskError("the reader is closed")
-        rc = range_step(&self.st, &self.reader.store.ops, self.reader.txn,
+        rc = range_step(&self.state, &self.reader.store.ops, self.reader.txn,
                         <int64_t>self.reader.heads.freed, work_max, bytes_max, &self.out)
         if rc != RANGE_MORE and not exists(rc):
             self.code = CODE_COMPACTED

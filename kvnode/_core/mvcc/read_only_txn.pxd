@@ -37,12 +37,12 @@ ctypedef struct ReadOnlyTxn:
     int code                  # the CODE_* that refuses the Txn
 
 # Starts a valid Txn without writes at the reader's revision. `body` must outlive it. Returns REC_*.
-cdef int read_txn_init(ReadOnlyTxn *t, RangeReader reader, kv_slice body,
+cdef int read_txn_init(ReadOnlyTxn *txn, RangeReader reader, kv_slice body,
                        const RespHeader *head) noexcept nogil
 # Runs one slice of the current pass, with the budgets and results of range_step. REC_OK ends the
-# pass. After the first pass, check t.code. The second appends the TxnResponse to `out`.
-cdef int read_txn_step(ReadOnlyTxn *t, RangeReader reader, uint64_t work_max, size_t bytes_max,
+# pass. After the first pass, check txn.code. The second appends the TxnResponse to `out`.
+cdef int read_txn_step(ReadOnlyTxn *txn, RangeReader reader, uint64_t work_max, size_t bytes_max,
                        kv_buf *out) noexcept nogil
 # Returns the memory of the decoded request and the parts.
-cdef size_t read_txn_bytes(const ReadOnlyTxn *t) noexcept nogil
-cdef void read_txn_free(ReadOnlyTxn *t) noexcept nogil
+cdef size_t read_txn_bytes(const ReadOnlyTxn *txn) noexcept nogil
+cdef void read_txn_free(ReadOnlyTxn *txn) noexcept nogil

@@ -37,184 +37,188 @@ cdef extern from *:
     size_t kv_arena_bytes(const kv_arena *a) noexcept nogil
 
 
-cdef void find_lowest(ReadOnlyTxn *t, const Op *ops, size_t n) noexcept nogil:
-    """Lowers t.lowest to the oldest readable revision that these operations name."""
+cdef void find_lowest(ReadOnlyTxn *txn, const Op *ops, size_t n) noexcept nogil:
+    """Lowers txn.lowest to the oldest readable revision that these operations name."""
     cdef size_t i
     for i in range(n):
         if ops[i].kind == OP_TXN:
-            find_lowest(t, ops[i].body.txn_req.success, ops[i].body.txn_req.success_n)
-            find_lowest(t, ops[i].body.txn_req.failure, ops[i].body.txn_req.failure_n)
-        elif ops[i].body.range_req.revision >= max(t.compacted, 1):
-            t.lowest = min(t.lowest, ops[i].body.range_req.revision)
+            find_lowest(txn, ops[i].body.txn_req.success, ops[i].body.txn_req.success_n)
+            find_lowest(txn, ops[i].body.txn_req.failure, ops[i].body.txn_req.failure_n)
+        elif ops[i].body.range_req.revision >= max(txn.compacted, 1):
+            txn.lowest = min(txn.lowest, ops[i].body.range_req.revision)
 
 
-cdef int read_txn_init(ReadOnlyTxn *t, RangeReader reader, kv_slice body,
+cdef int read_txn_init(ReadOnlyTxn *txn, RangeReader reader, kv_slice body,
                        const RespHeader *head) noexcept nogil:
     # reader.heads does not tell "never compacted" from "compacted at 0", but etcd's Txn does.
     cdef int64_t[4] compact = [-1, 0, 0, 0]
     cdef int rc = read_numbers(&reader.store.ops, reader.txn, "compact", <uint64_t *>compact, 4, 4)
-    if decode_txn(body.p, body.n, &t.request, &t.arena):
+    if decode_txn(body.p, body.n, &txn.request, &txn.arena):
         return REC_NOMEM
-    t.compacted = compact[0]
-    t.head = head[0]
-    t.head.revision = t.lowest = reader.heads.revision
-    t.whole.op.kind = OP_TXN
-    t.whole.op.body.txn_req = &t.request
-    t.part = &t.whole
-    find_lowest(t, &t.whole.op, 1)
+    txn.compacted = compact[0]
+    txn.head = head[0]
+    txn.head.revision = txn.lowest = reader.heads.revision
+    txn.whole.op.kind = OP_TXN
+    txn.whole.op.body.txn_req = &txn.request
+    txn.part = &txn.whole
+    find_lowest(txn, &txn.whole.op, 1)
     return rc
 
 
-cdef size_t read_txn_bytes(const ReadOnlyTxn *t) noexcept nogil:
-    return kv_arena_bytes(&t.arena) + revisions_bytes(&t.range.stamped)
+cdef size_t read_txn_bytes(const ReadOnlyTxn *txn) noexcept nogil:
+    return kv_arena_bytes(&txn.arena) + revisions_bytes(&txn.range.stamped)
 
 
-cdef void read_txn_free(ReadOnlyTxn *t) noexcept nogil:
-    kv_arena_free(&t.arena)
-    kv_buf_free(&t.compare.at)
-    range_free(&t.range)
+cdef void read_txn_free(ReadOnlyTxn *txn) noexcept nogil:
+    kv_arena_free(&txn.arena)
+    kv_buf_free(&txn.compare.at)
+    range_free(&txn.range)
 
 
 cdef inline uint64_t field_size(uint64_t message_bytes) noexcept nogil:
     return 1 + kv_varint_size(message_bytes) + message_bytes
 
 
-cdef RespHeader header_of(const ReadOnlyTxn *t, const TxnPart *part) noexcept nogil:
+cdef RespHeader header_of(const ReadOnlyTxn *txn, const TxnPart *part) noexcept nogil:
     if part.parent == NULL:
-        return t.head
-    return RespHeader(0, 0, t.head.revision if part.op.kind == OP_RANGE else 0, 0)
+        return txn.head
+    return RespHeader(0, 0, txn.head.revision if part.op.kind == OP_RANGE else 0, 0)
 
 
-cdef int step_range(ReadOnlyTxn *t, RangeReader reader, uint64_t work_max, size_t bytes_max,
+cdef int step_range(ReadOnlyTxn *txn, RangeReader reader, uint64_t work_max, size_t bytes_max,
                     kv_buf *out) noexcept nogil:
     """Starts or continues the current Range. The second pass stops after its last key."""
-    if not t.in_range:
-        range_free(&t.range)
-        range_init(&t.range, t.part.op.body.range_req, t.head.revision, t.compacted, NULL, NULL)
-        t.range.sizing = not t.measured
-        t.range.stop_hard = t.measured
-        t.range.stop_at = t.part.keys
-    t.range.items_bytes_max = t.sort_bytes_max
-    cdef int rc = range_step(&t.range, &reader.store.ops, reader.txn, reader.heads.freed, work_max,
-                             bytes_max, out)
-    if rc == RANGE_MORE and t.range.stopped:
-        range_finish(out, t.part.op.body.range_req, t.part.more, t.part.count)
+    if not txn.in_range:
+        range_free(&txn.range)
+        range_init(&txn.range, txn.part.op.body.range_req, txn.head.revision, txn.compacted,
+                   NULL, NULL)
+        txn.range.sizing = not txn.measured
+        txn.range.stop_hard = txn.measured
+        txn.range.stop_at = txn.part.keys
+    txn.range.items_bytes_max = txn.sort_bytes_max
+    cdef int rc = range_step(&txn.range, &reader.store.ops, reader.txn, reader.heads.freed,
+                             work_max, bytes_max, out)
+    if rc == RANGE_MORE and txn.range.stopped:
+        range_finish(out, txn.part.op.body.range_req, txn.part.more, txn.part.count)
         rc = REC_OK
-    t.in_range = rc == RANGE_MORE
+    txn.in_range = rc == RANGE_MORE
     return rc
 
 
 # --- the first pass. Each function returns REC_OK when it has finished the current part. ----------
 
-cdef void complete(ReadOnlyTxn *t, TxnPart *part) noexcept nogil:
+cdef void complete(ReadOnlyTxn *txn, TxnPart *part) noexcept nogil:
     """Finishes the size of a part, and of each enclosing Txn that ends with it."""
-    cdef RespHeader head = header_of(t, part)
+    cdef RespHeader head = header_of(txn, part)
     part.size += field_size(header_size(&head)) + int_field_size(part.succeeded)
     if part.parent != NULL:
         part.parent.size += field_size(field_size(part.size))
         if part.last:
-            complete(t, part.parent)
+            complete(txn, part.parent)
 
 
-cdef int choose_branch(ReadOnlyTxn *t, bint succeeded) noexcept nogil:
+cdef int choose_branch(ReadOnlyTxn *txn, bint succeeded) noexcept nogil:
     """Inserts the operations of a branch after the current part."""
-    cdef const TxnReq *r = t.part.op.body.txn_req
-    cdef size_t i, n = r.success_n if succeeded else r.failure_n
-    t.part.succeeded = succeeded
-    t.compares_done = 0
+    cdef const TxnReq *request = txn.part.op.body.txn_req
+    cdef size_t i, n = request.success_n if succeeded else request.failure_n
+    txn.part.succeeded = succeeded
+    txn.compares_done = 0
     if n == 0:
-        complete(t, t.part)
+        complete(txn, txn.part)
         return REC_OK
-    cdef TxnPart *parts = <TxnPart *>kv_arena_alloc(&t.arena, n * sizeof(TxnPart))
+    cdef TxnPart *parts = <TxnPart *>kv_arena_alloc(&txn.arena, n * sizeof(TxnPart))
     if parts == NULL:
         return REC_NOMEM
     memset(parts, 0, n * sizeof(TxnPart))
     for i in range(n):
-        parts[i].op = r.success[i] if succeeded else r.failure[i]
-        parts[i].parent = t.part
+        parts[i].op = request.success[i] if succeeded else request.failure[i]
+        parts[i].parent = txn.part
         parts[i].last = i + 1 == n
-        parts[i].next = t.part.next if parts[i].last else &parts[i + 1]
-    t.part.next = parts
+        parts[i].next = txn.part.next if parts[i].last else &parts[i + 1]
+    txn.part.next = parts
     return REC_OK
 
 
-cdef int decide(ReadOnlyTxn *t, RangeReader reader, uint64_t work_max) noexcept nogil:
+cdef int decide(ReadOnlyTxn *txn, RangeReader reader, uint64_t work_max) noexcept nogil:
     """Works on the next compare, and chooses a branch once the result is known."""
-    cdef const TxnReq *r = t.part.op.body.txn_req
-    cdef CompareView view = CompareView(ops=&reader.store.ops, txn=reader.txn, revision=t.head.revision, floor=reader.heads.freed, uncounted=0, scratch=&reader.scratch, gaps=NULL)
-    if t.compares_done == r.compare_n:
-        return choose_branch(t, True)
+    cdef const TxnReq *request = txn.part.op.body.txn_req
+    cdef CompareView view = CompareView(ops=&reader.store.ops, txn=reader.txn,
+                                        revision=txn.head.revision, floor=reader.heads.freed,
+                                        uncounted=0, scratch=&reader.scratch, gaps=NULL)
+    if txn.compares_done == request.compare_n:
+        return choose_branch(txn, succeeded=True)
     if view.floor > view.revision:
         return REC_NONE
-    cdef int rc = compare_step(&t.compare, &view, &r.compare[t.compares_done], work_max)
+    cdef int rc = compare_step(&txn.compare, &view, &request.compare[txn.compares_done], work_max)
     if rc != REC_OK:
         return rc
-    t.compares_done += 1
-    return RANGE_MORE if t.compare.holds else choose_branch(t, False)
+    txn.compares_done += 1
+    return RANGE_MORE if txn.compare.holds else choose_branch(txn, succeeded=False)
 
 
-cdef int measure(ReadOnlyTxn *t, RangeReader reader, uint64_t work_max, kv_buf *out) noexcept nogil:
-    t.code = check_range_op(t.part.op.body.range_req, t.head.revision, t.compacted)
-    if t.code:
+cdef int measure(ReadOnlyTxn *txn, RangeReader reader, uint64_t work_max,
+                 kv_buf *out) noexcept nogil:
+    txn.code = check_range_op(txn.part.op.body.range_req, txn.head.revision, txn.compacted)
+    if txn.code:
         return REC_OK
-    cdef int rc = step_range(t, reader, work_max, 0, out)
+    cdef int rc = step_range(txn, reader, work_max, 0, out)
     if rc == REC_OK:
-        t.part.size = t.range.size
-        t.part.keys = t.range.emitted
-        t.part.count = t.range.count
-        t.part.more = t.range.more
-        complete(t, t.part)
+        txn.part.size = txn.range.size
+        txn.part.keys = txn.range.emitted
+        txn.part.count = txn.range.count
+        txn.part.more = txn.range.more
+        complete(txn, txn.part)
     return rc
 
 
 # --- the second pass ------------------------------------------------------------------------------
 
-cdef void open_part(ReadOnlyTxn *t, kv_buf *out) noexcept nogil:
+cdef void open_part(ReadOnlyTxn *txn, kv_buf *out) noexcept nogil:
     """Appends what precedes the keys or the operations of the current part."""
-    cdef RespHeader head = header_of(t, t.part)
-    if t.part.parent != NULL:
+    cdef RespHeader head = header_of(txn, txn.part)
+    if txn.part.parent != NULL:
         kv_put_u8(out, TAG_TXN_RESPONSE_RESPONSES)
-        kv_put_varint(out, field_size(t.part.size))
-        kv_put_u8(out, t.part.op.kind << 3 | WIRE_DELIMITED)
-        kv_put_varint(out, t.part.size)
-    if t.part.op.kind == OP_TXN:
-        txn_begin(out, &head, t.part.succeeded)
+        kv_put_varint(out, field_size(txn.part.size))
+        kv_put_u8(out, txn.part.op.kind << 3 | WIRE_DELIMITED)
+        kv_put_varint(out, txn.part.size)
+    if txn.part.op.kind == OP_TXN:
+        txn_begin(out, &head, txn.part.succeeded)
     else:
         put_header(out, &head)
 
 
-cdef int emit(ReadOnlyTxn *t, RangeReader reader, uint64_t work_max, size_t bytes_max,
+cdef int emit(ReadOnlyTxn *txn, RangeReader reader, uint64_t work_max, size_t bytes_max,
               kv_buf *out) noexcept nogil:
-    if not t.in_range:
-        open_part(t, out)
-    if t.part.keys:
-        return step_range(t, reader, work_max, bytes_max, out)
-    if t.part.op.kind == OP_RANGE:
-        range_finish(out, t.part.op.body.range_req, t.part.more, t.part.count)
+    if not txn.in_range:
+        open_part(txn, out)
+    if txn.part.keys:
+        return step_range(txn, reader, work_max, bytes_max, out)
+    if txn.part.op.kind == OP_RANGE:
+        range_finish(out, txn.part.op.body.range_req, txn.part.more, txn.part.count)
     return REC_OK
 
 
-cdef int read_txn_step(ReadOnlyTxn *t, RangeReader reader, uint64_t work_max, size_t bytes_max,
+cdef int read_txn_step(ReadOnlyTxn *txn, RangeReader reader, uint64_t work_max, size_t bytes_max,
                        kv_buf *out) noexcept nogil:
     cdef size_t out_max = out.n + bytes_max
     cdef int rc
     cdef uint64_t until = work_done() + work_max
-    while t.part != NULL and not t.code:
+    while txn.part != NULL and not txn.code:
         if work_done() >= until or out.n >= out_max:
             return RANGE_MORE
-        if t.measured:
-            rc = emit(t, reader, until - work_done(), out_max - out.n, out)
-        elif t.part.op.kind == OP_TXN:
-            rc = decide(t, reader, until - work_done())
+        if txn.measured:
+            rc = emit(txn, reader, until - work_done(), out_max - out.n, out)
+        elif txn.part.op.kind == OP_TXN:
+            rc = decide(txn, reader, until - work_done())
         else:
-            rc = measure(t, reader, until - work_done(), out)
+            rc = measure(txn, reader, until - work_done(), out)
         count_work(WORK_REQUEST)
         if out.err:
             return REC_NOMEM
         if rc == REC_OK:
-            t.part = t.part.next
+            txn.part = txn.part.next
         elif rc != RANGE_MORE:
             return rc
-    t.measured = True
-    t.part = &t.whole
+    txn.measured = True
+    txn.part = &txn.whole
     return REC_OK

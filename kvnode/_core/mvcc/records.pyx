@@ -102,17 +102,17 @@ cdef uint32_t record_chunks(const Record *rec) noexcept nogil:
 
 # --- append -------------------------------------------------------------------------------------
 
-cdef inline void fill_head(uint8_t *d, uint8_t flags, uint8_t depth, uint64_t prev_main,
+cdef inline void fill_head(uint8_t *dst, uint8_t flags, uint8_t depth, uint64_t prev_main,
                            uint32_t prev_sub, uint32_t kv_bytes, const Stamp *stamp) noexcept nogil:
-    d[4] = REC_VERSION
-    d[5] = flags | (REC_MESSAGE if stamp.has_message else 0)
-    d[6] = depth
-    d[7] = 0
-    kv_store_u64(d + 8, prev_main)
-    kv_store_u32(d + 16, prev_sub)
-    kv_store_u32(d + 20, kv_bytes)
-    kv_store_u64(d + 24, stamp.time_ms)
-    kv_store_u32(d + 32, stamp.author)
+    dst[4] = REC_VERSION
+    dst[5] = flags | (REC_MESSAGE if stamp.has_message else 0)
+    dst[6] = depth
+    dst[7] = 0
+    kv_store_u64(dst + 8, prev_main)
+    kv_store_u32(dst + 16, prev_sub)
+    kv_store_u32(dst + 20, kv_bytes)
+    kv_store_u64(dst + 24, stamp.time_ms)
+    kv_store_u32(dst + 32, stamp.author)
 
 
 cdef int append_record(const kv_store *ops, void *txn, uint64_t main, uint32_t sub, uint8_t flags,
@@ -120,16 +120,17 @@ cdef int append_record(const kv_store *ops, void *txn, uint64_t main, uint32_t s
                        const KeyValue *kv, uint32_t *crc) noexcept nogil:
     cdef size_t n = kv_size(kv)
     cdef uint8_t space[REC_KEY_BYTES]
-    cdef uint8_t *d
+    cdef uint8_t *dst
     if REC_HEAD_BYTES + n > LEAF_VALUE_BYTES_MAX:
         return append_chunked(ops, txn, main, sub, flags, depth, prev_main, prev_sub, stamp, kv, n,
                               crc)
-    if ops.append(txn, TREE_REVS, record_key(space, main, sub, 0), REC_HEAD_BYTES + n, &d) != ST_OK:
+    if ops.append(txn, TREE_REVS, record_key(space, main, sub, 0), REC_HEAD_BYTES + n,
+                  &dst) != ST_OK:
         return REC_FAILED
-    fill_head(d, flags, depth, prev_main, prev_sub, <uint32_t>n, stamp)
-    kv_write(d + REC_HEAD_BYTES, kv)
-    crc[0] = kv_crc32c(0, d + CRC_BYTES, REC_HEAD_BYTES - CRC_BYTES + n)
-    kv_store_u32(d, crc[0])
+    fill_head(dst, flags, depth, prev_main, prev_sub, <uint32_t>n, stamp)
+    kv_write(dst + REC_HEAD_BYTES, kv)
+    crc[0] = kv_crc32c(0, dst + CRC_BYTES, REC_HEAD_BYTES - CRC_BYTES + n)
+    kv_store_u32(dst, crc[0])
     return REC_OK
 
 
@@ -160,24 +161,25 @@ cdef int append_chunked(const kv_store *ops, void *txn, uint64_t main, uint32_t 
     if n > 0xFFFFFFFFu:
         return REC_FAILED               # limits.py allows far less
     numbers.key.n = numbers.value.n = numbers.lease = 0
-    cdef uint8_t *d = kv_write(middle, &numbers)
+    cdef uint8_t *dst = kv_write(middle, &numbers)
     # &array[0] is required: Cython miscompiles a bare array in a struct constructor.
-    parts[0] = kv_slice(&key_tag[0], write_int_field(key_tag, TAG_KEY_VALUE_KEY, kv.key.n) - key_tag)
+    parts[0] = kv_slice(&key_tag[0],
+                        write_int_field(key_tag, TAG_KEY_VALUE_KEY, kv.key.n) - key_tag)
     parts[1] = kv.key
-    parts[2] = kv_slice(&middle[0], write_int_field(d, TAG_KEY_VALUE_VALUE, kv.value.n) - middle)
+    parts[2] = kv_slice(&middle[0], write_int_field(dst, TAG_KEY_VALUE_VALUE, kv.value.n) - middle)
     parts[3] = kv.value
     parts[4] = kv_slice(&lease[0], write_int_field(lease, TAG_KEY_VALUE_LEASE, kv.lease) - lease)
     cdef size_t head = REC_HEAD_BYTES
     cdef size_t size = max(parts[0].n + parts[1].n + parts[2].n, chunk_bytes(n, head))
     crc[0] = 0
     while n:
-        if ops.append(txn, TREE_REVS, record_key(space, main, sub, chunk), head + size, &d):
+        if ops.append(txn, TREE_REVS, record_key(space, main, sub, chunk), head + size, &dst):
             return REC_FAILED
         if chunk == 0:
-            fill_head(d, flags, depth, prev_main, prev_sub, <uint32_t>n, stamp)
-        take_bytes(d + head, parts, size)
-        crc[0] = kv_crc32c(crc[0], d + CRC_BYTES, head - CRC_BYTES + size)
-        kv_store_u32(d, crc[0])
+            fill_head(dst, flags, depth, prev_main, prev_sub, <uint32_t>n, stamp)
+        take_bytes(dst + head, parts, size)
+        crc[0] = kv_crc32c(crc[0], dst + CRC_BYTES, head - CRC_BYTES + size)
+        kv_store_u32(dst, crc[0])
         n -= size
         chunk += 1
         head = CRC_BYTES
@@ -199,7 +201,8 @@ cdef int decode_record_key(kv_slice key, uint64_t *main, uint32_t *sub,
 
 cdef int decode_record(kv_slice value, uint64_t main, uint32_t sub, Record *rec) noexcept nogil:
     cdef const uint8_t *p = value.p
-    if value.n < REC_HEAD_BYTES or kv_crc32c(0, p + CRC_BYTES, value.n - CRC_BYTES) != kv_load_u32(p):
+    if (value.n < REC_HEAD_BYTES
+            or kv_crc32c(0, p + CRC_BYTES, value.n - CRC_BYTES) != kv_load_u32(p)):
         return REC_CORRUPT
     cdef size_t part = value.n - REC_HEAD_BYTES
     rec[0] = Record(
@@ -220,8 +223,8 @@ cdef int read_head(const kv_store *ops, void *txn, uint64_t main, uint32_t sub,
                    Record *rec) noexcept nogil:
     cdef uint8_t space[REC_KEY_BYTES]
     cdef kv_slice value
-    cdef int st = ops.get(txn, TREE_REVS, record_key(space, main, sub, 0), &value)
-    return st or decode_record(value, main, sub, rec)
+    cdef int status = ops.get(txn, TREE_REVS, record_key(space, main, sub, 0), &value)
+    return status or decode_record(value, main, sub, rec)
 
 
 cdef int finish_record(const kv_store *ops, void *txn, Record *rec, kv_buf *buf) noexcept nogil:
@@ -229,16 +232,16 @@ cdef int finish_record(const kv_store *ops, void *txn, Record *rec, kv_buf *buf)
     cdef kv_slice value
     cdef size_t want
     cdef uint32_t chunk = 1, sum = rec.crc
-    cdef int st
+    cdef int status
     if rec.kv.n == rec.kv_bytes:
         return REC_OK
     kv_buf_clear(buf)
     kv_put_bytes(buf, rec.kv.p, rec.kv.n)
     while buf.n < rec.kv_bytes and not buf.err:
         want = chunk_bytes(rec.kv_bytes - buf.n, CRC_BYTES)
-        st = ops.get(txn, TREE_REVS, record_key(space, rec.main, rec.sub, chunk), &value)
-        if st != ST_OK:
-            return required(st)
+        status = ops.get(txn, TREE_REVS, record_key(space, rec.main, rec.sub, chunk), &value)
+        if status != ST_OK:
+            return required(status)
         if value.n != want + CRC_BYTES:
             return REC_CORRUPT
         sum = kv_crc32c(sum, value.p + CRC_BYTES, want)
@@ -259,14 +262,14 @@ cdef int read_record(const kv_store *ops, void *txn, uint64_t main, uint32_t sub
 
 cdef int key_of_kv(kv_slice kv, kv_slice *key) noexcept nogil:
     # Only append_record writes these messages, so the key is always the first field.
-    cdef kv_rd r
-    kv_rd_init(&r, kv.p, kv.n)
-    if kv_get_u8(&r) != TAG_KEY_VALUE_KEY:
+    cdef kv_rd reader
+    kv_rd_init(&reader, kv.p, kv.n)
+    if kv_get_u8(&reader) != TAG_KEY_VALUE_KEY:
         return REC_CORRUPT
-    cdef uint64_t n = kv_get_varint(&r)
-    if r.bad or n == 0 or n > kv_rd_left(&r):
+    cdef uint64_t n = kv_get_varint(&reader)
+    if reader.bad or n == 0 or n > kv_rd_left(&reader):
         return REC_CORRUPT
-    key[0] = kv_slice(r.p, n)
+    key[0] = kv_slice(reader.p, n)
     return REC_OK
 
 

@@ -13,10 +13,10 @@ ctypedef struct Revisions:
     size_t slot_count         # 0 or a power of two
     size_t used
 
-cdef inline size_t revisions_bytes(const Revisions *r) noexcept nogil:
-    return r.slot_count * sizeof(RevisionBlock)
+cdef inline size_t revisions_bytes(const Revisions *revisions) noexcept nogil:
+    return revisions.slot_count * sizeof(RevisionBlock)
 
 # Adds a revision, and sets *is_new. Returns REC_OK or REC_NOMEM.
-cdef int revisions_add(Revisions *r, uint64_t revision, bint *is_new) noexcept nogil
+cdef int revisions_add(Revisions *revisions, uint64_t revision, bint *is_new) noexcept nogil
 # Empties the set, and frees its memory.
-cdef void revisions_clear(Revisions *r) noexcept nogil
+cdef void revisions_clear(Revisions *revisions) noexcept nogil

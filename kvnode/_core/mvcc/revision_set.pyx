@@ -14,44 +14,44 @@ cdef enum:
     SLOTS_MIN = 16
 
 
-cdef RevisionBlock *find_slot(const Revisions *r, uint64_t number) noexcept nogil:
+cdef RevisionBlock *find_slot(const Revisions *revisions, uint64_t number) noexcept nogil:
     """Returns the block with this number, or the free slot for it."""
-    cdef size_t mask = r.slot_count - 1
+    cdef size_t mask = revisions.slot_count - 1
     cdef size_t at = (number * <uint64_t>0x9E3779B97F4A7C15u >> 32) & mask
-    while r.slots[at].bits and r.slots[at].number != number:
+    while revisions.slots[at].bits and revisions.slots[at].number != number:
         at = (at + 1) & mask
-    return &r.slots[at]
+    return &revisions.slots[at]
 
 
-cdef int grow(Revisions *r) noexcept nogil:
-    cdef size_t i, count = max(2 * r.slot_count, <size_t>SLOTS_MIN)
+cdef int grow(Revisions *revisions) noexcept nogil:
+    cdef size_t i, count = max(2 * revisions.slot_count, <size_t>SLOTS_MIN)
     cdef Revisions grown = Revisions(
-        <RevisionBlock *>calloc(count, sizeof(RevisionBlock)), count, r.used)
+        <RevisionBlock *>calloc(count, sizeof(RevisionBlock)), count, revisions.used)
     if grown.slots == NULL:
         return REC_NOMEM
-    for i in range(r.slot_count):
-        if r.slots[i].bits:
-            find_slot(&grown, r.slots[i].number)[0] = r.slots[i]
-    free(r.slots)
-    r[0] = grown
+    for i in range(revisions.slot_count):
+        if revisions.slots[i].bits:
+            find_slot(&grown, revisions.slots[i].number)[0] = revisions.slots[i]
+    free(revisions.slots)
+    revisions[0] = grown
     return REC_OK
 
 
-cdef int revisions_add(Revisions *r, uint64_t revision, bint *is_new) noexcept nogil:
-    if 2 * r.used >= r.slot_count and grow(r) != REC_OK:
+cdef int revisions_add(Revisions *revisions, uint64_t revision, bint *is_new) noexcept nogil:
+    if 2 * revisions.used >= revisions.slot_count and grow(revisions) != REC_OK:
         return REC_NOMEM
-    cdef RevisionBlock *block = find_slot(r, revision // 64)
+    cdef RevisionBlock *block = find_slot(revisions, revision // 64)
     cdef uint64_t bit = <uint64_t>1 << revision % 64
     is_new[0] = block.bits & bit == 0
     if block.bits == 0:
-        r.used += 1
+        revisions.used += 1
     block[0] = RevisionBlock(revision // 64, block.bits | bit)
     return REC_OK
 
 
-cdef void revisions_clear(Revisions *r) noexcept nogil:
-    free(r.slots)
-    r[0] = Revisions(NULL, 0, 0)
+cdef void revisions_clear(Revisions *revisions) noexcept nogil:
+    free(revisions.slots)
+    revisions[0] = Revisions(NULL, 0, 0)
 
 
 cdef class RevisionSet:

@@ -23,10 +23,10 @@ ctypedef struct Authors:
 
 # Sets *number to the number of an author, and stores the name if it is new. `kind` is an AUTHOR_*.
 # An author that fails is_author is unknown, which is number 0.
-cdef int number_author(Authors *a, const kv_store *ops, void *txn, int32_t kind, kv_slice name,
-                       uint32_t *number) noexcept nogil
+cdef int number_author(Authors *authors, const kv_store *ops, void *txn, int32_t kind,
+                       kv_slice name, uint32_t *number) noexcept nogil
 # The same for a user's number (auth/records). Returns REC_NONE if there is no such user.
-cdef int number_user(Authors *a, const kv_store *ops, void *txn, uint32_t user,
+cdef int number_user(Authors *authors, const kv_store *ops, void *txn, uint32_t user,
                      uint32_t *number) noexcept nogil
 # Renames an address or a certificate (base/authors) to "other", unless its name is stored already.
 cdef int replace_new_author(const kv_store *ops, void *txn, kv_slice *author) noexcept nogil

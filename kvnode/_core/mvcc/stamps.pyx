@@ -150,11 +150,12 @@ cdef int store_author(const kv_store *ops, void *txn, int32_t kind, kv_slice nam
     number[0] |= last + 1
     # `name` may point into the store, so its copy in the key is used from here on.
     return (put_number(ops, txn, count_key, last + 1) or put_number(ops, txn, key, number[0])
-            or put_entry(ops, txn, number_key(other, NAME_OF_NUMBER, number[0]), kv_slice(key.p + 2, name.n)))
+            or put_entry(ops, txn, number_key(other, NAME_OF_NUMBER, number[0]),
+                         kv_slice(key.p + 2, name.n)))
 
 
-cdef inline RecentAuthor *recent_slot(Authors *a, kv_slice name) noexcept nogil:
-    return &a.recent[kv_crc32c(0, name.p, name.n) % RECENT_AUTHORS]
+cdef inline RecentAuthor *recent_slot(Authors *authors, kv_slice name) noexcept nogil:
+    return &authors.recent[kv_crc32c(0, name.p, name.n) % RECENT_AUTHORS]
 
 
 cdef inline bint recall(const RecentAuthor *slot, int32_t kind, kv_slice name,
@@ -171,11 +172,11 @@ cdef void remember(RecentAuthor *slot, int32_t kind, kv_slice name, uint32_t num
         memcpy(slot.name, name.p, name.n)
 
 
-cdef int number_author(Authors *a, const kv_store *ops, void *txn, int32_t kind, kv_slice name,
-                       uint32_t *number) noexcept nogil:
+cdef int number_author(Authors *authors, const kv_store *ops, void *txn, int32_t kind,
+                       kv_slice name, uint32_t *number) noexcept nogil:
     if name.n == 0 or kind == BY_USER_NUMBER:
         return store_author(ops, txn, kind, name, number)
-    cdef RecentAuthor *slot = recent_slot(a, name)
+    cdef RecentAuthor *slot = recent_slot(authors, name)
     if recall(slot, kind, name, number):
         return REC_OK
     cdef int rc = store_author(ops, txn, kind, name, number)
@@ -184,11 +185,11 @@ cdef int number_author(Authors *a, const kv_store *ops, void *txn, int32_t kind,
     return rc
 
 
-cdef int number_user(Authors *a, const kv_store *ops, void *txn, uint32_t user,
+cdef int number_user(Authors *authors, const kv_store *ops, void *txn, uint32_t user,
                      uint32_t *number) noexcept nogil:
     cdef uint8_t space[5]
     cdef kv_slice record, key = number_key(space, c"n", user)      # NUMBER of auth/records
-    cdef RecentAuthor *slot = recent_slot(a, key)
+    cdef RecentAuthor *slot = recent_slot(authors, key)
     if recall(slot, BY_USER_NUMBER, key, number):       # a user's number is never reused
         return REC_OK
     cdef int rc = ops.get(txn, TREE_AUTH, key, &record)
@@ -280,5 +281,6 @@ cdef int check_stamp_entry(const kv_store *ops, void *txn, kv_slice key,
     cdef Scan scan = scan_range(ops, txn, TREE_REVS, record_key(start, revision, 0, 0),
                                 record_key(end, revision + 1, 0, 0))
     cdef bint has_record = scan_next(&scan)
-    rc = scan_close(&scan) or get_number(ops, txn, revision_key(space, RECORD_COUNT, revision), &held)
+    rc = (scan_close(&scan)
+          or get_number(ops, txn, revision_key(space, RECORD_COUNT, revision), &held))
     return rc or (REC_OK if has_record and held else REC_CORRUPT)

@@ -16,7 +16,7 @@ ctypedef struct PlannedPuts:
 
 # The machine has one TxnRun and reuses its buffers.
 ctypedef struct TxnRun:
-    Writer *w
+    Writer *writer
     Budget *budget
     PlannedPuts puts
     const RangeReq *deferred  # a Range that is not charged yet, or NULL
@@ -40,7 +40,7 @@ cdef inline bint too_large(const kv_buf *out, size_t at) noexcept nogil:
 
 # Executes a transaction and returns CODE_OK, or refuses it without writing. The caller ends the
 # request (writer_end) and checks `err` of both buffers.
-cdef int txn_run(TxnRun *t, const TxnReq *r, kv_buf *out, kv_buf *tail) except -1 nogil
+cdef int txn_run(TxnRun *run, const TxnReq *request, kv_buf *out, kv_buf *tail) except -1 nogil
 
 # Returns whether any branch contains a put, including nested transactions.
-cdef bint txn_has_put(const TxnReq *r) noexcept nogil
+cdef bint txn_has_put(const TxnReq *request) noexcept nogil

@@ -56,25 +56,25 @@ ctypedef struct Writer:
     kv_buf value              # scratch: the value kept by ignore_value, chunked records
     kv_buf prevs              # scratch: the prev_kv fields of a delete
 
-cdef void writer_init(Writer *w, const kv_store *ops) noexcept nogil
-cdef void writer_free(Writer *w) noexcept nogil
+cdef void writer_init(Writer *writer, const kv_store *ops) noexcept nogil
+cdef void writer_free(Writer *writer) noexcept nogil
 
-cdef inline Gaps *writer_gaps(Writer *w) noexcept nogil:
-    w.gaps.compacted = w.compacted
-    return &w.gaps
+cdef inline Gaps *writer_gaps(Writer *writer) noexcept nogil:
+    writer.gaps.compacted = writer.compacted
+    return &writer.gaps
 
 # Starts to iterate over the keys of a range that the budget counts.
-cdef void writer_scan(Writer *w, IndexIter *it, kv_slice start, kv_slice end) noexcept nogil
+cdef void writer_scan(Writer *writer, IndexIter *it, kv_slice start, kv_slice end) noexcept nogil
 
 # Returns the revision that the current request reads at and reports.
-cdef inline int64_t writer_seen(const Writer *w) noexcept nogil:
-    return w.revision + (1 if w.sub else 0)
+cdef inline int64_t writer_seen(const Writer *writer) noexcept nogil:
+    return writer.revision + (1 if writer.sub else 0)
 
 # Ends the current request. It uses up a revision only if it wrote.
-cdef inline void writer_end(Writer *w) noexcept nogil:
-    if w.sub:
-        w.revision += 1
-        w.sub = 0
+cdef inline void writer_end(Writer *writer) noexcept nogil:
+    if writer.sub:
+        writer.revision += 1
+        writer.sub = 0
 
 # A list of keys in a buffer: each is a u32 length followed by the bytes.
 cdef inline void push_key(kv_buf *keys, kv_slice key) noexcept nogil:
@@ -87,19 +87,22 @@ cdef inline kv_slice next_key(const kv_buf *keys, size_t *at) noexcept nogil:
     return key
 
 # Checks a put's lease, ignore_value and ignore_lease against the state. Returns CODE_*.
-cdef int put_prepare(Writer *w, const PutReq *r) except -1 nogil
+cdef int put_prepare(Writer *writer, const PutReq *request) except -1 nogil
 
-# These execute a checked operation. Unless `out` is NULL, they set h.revision and append the
+# These execute a checked operation. Unless `out` is NULL, they set header.revision and append the
 # response. write_delete returns the number of keys deleted.
-cdef int write_put(Writer *w, const PutReq *r, RespHeader *h, kv_buf *out) except -1 nogil
-cdef int64_t write_delete(Writer *w, const DeleteReq *r, RespHeader *h, kv_buf *out) except -1 nogil
-cdef int read_range(Writer *w, const RangeReq *r, RespHeader *h, kv_buf *out) except -1 nogil
+cdef int write_put(Writer *writer, const PutReq *request, RespHeader *header,
+                   kv_buf *out) except -1 nogil
+cdef int64_t write_delete(Writer *writer, const DeleteReq *request, RespHeader *header,
+                          kv_buf *out) except -1 nogil
+cdef int read_range(Writer *writer, const RangeReq *request, RespHeader *header,
+                    kv_buf *out) except -1 nogil
 
-# Deletes the keys listed in w.keys, which must be live. Returns their number.
-cdef int64_t delete_keys(Writer *w) except -1 nogil
+# Deletes the keys listed in writer.keys, which must be live. Returns their number.
+cdef int64_t delete_keys(Writer *writer) except -1 nogil
 
 # Reads the value of a live key. It is valid until the writer is used again.
-cdef int read_value(Writer *w, const Meta *meta, kv_slice *value) except -1 nogil
+cdef int read_value(Writer *writer, const Meta *meta, kv_slice *value) except -1 nogil
 
 # Returns REC_OK if the lease exists, REC_NONE if not, or REC_FAILED.
 cdef int find_lease(const kv_store *ops, void *txn, int64_t lease) noexcept nogil

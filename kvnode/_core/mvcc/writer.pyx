@@ -54,20 +54,20 @@ from kvnode._core.storage.store cimport TREE_LEASES
 kv_crc_init()
 
 
-cdef void writer_init(Writer *w, const kv_store *ops) noexcept nogil:
-    memset(w, 0, sizeof(Writer))
-    w.ops = ops
-    w.revision = 1
-    w.compacted = -1
-    counter_init(&w.counter, ops)
+cdef void writer_init(Writer *writer, const kv_store *ops) noexcept nogil:
+    memset(writer, 0, sizeof(Writer))
+    writer.ops = ops
+    writer.revision = 1
+    writer.compacted = -1
+    counter_init(&writer.counter, ops)
 
 
-cdef void writer_free(Writer *w) noexcept nogil:
-    counter_free(&w.counter)
-    gaps_clear(&w.gaps)
-    kv_buf_free(&w.keys)
-    kv_buf_free(&w.value)
-    kv_buf_free(&w.prevs)
+cdef void writer_free(Writer *writer) noexcept nogil:
+    counter_free(&writer.counter)
+    gaps_clear(&writer.gaps)
+    kv_buf_free(&writer.keys)
+    kv_buf_free(&writer.value)
+    kv_buf_free(&writer.prevs)
 
 
 # --- state hash -----------------------------------------------------------------------------------
@@ -84,11 +84,11 @@ cdef void fold_event(uint64_t *state_hash, uint64_t tag, uint64_t a, uint64_t b,
     fold(state_hash, kv_crc32c(crc, tail, n) if n else crc)
 
 
-cdef inline void fold_record(Writer *w, const KeyValue *kv, bint tombstone) noexcept nogil:
+cdef inline void fold_record(Writer *writer, const KeyValue *kv, bint tombstone) noexcept nogil:
     cdef uint8_t head[48]
     cdef uint32_t crc
     kv_store_u64(head, <uint64_t>kv.mod_revision)
-    kv_store_u32(head + 8, w.sub)
+    kv_store_u32(head + 8, writer.sub)
     kv_store_u32(head + 12, tombstone)
     kv_store_u64(head + 16, <uint64_t>kv.create_revision)
     kv_store_u64(head + 24, <uint64_t>kv.version)
@@ -99,42 +99,44 @@ cdef inline void fold_record(Writer *w, const KeyValue *kv, bint tombstone) noex
     crc = kv_crc32c(crc, kv.key.p, kv.key.n)
     if kv.value.n:
         crc = kv_crc32c(crc, kv.value.p, kv.value.n)
-    fold(&w.hash, crc)
+    fold(&writer.hash, crc)
 
 
 # --- reading --------------------------------------------------------------------------------------
 
-cdef void writer_scan(Writer *w, IndexIter *it, kv_slice start, kv_slice end) noexcept nogil:
-    iter_init(it, w.ops, w.txn, start, end)
-    iter_use_gaps(it, writer_gaps(w))
+cdef void writer_scan(Writer *writer, IndexIter *it, kv_slice start, kv_slice end) noexcept nogil:
+    iter_init(it, writer.ops, writer.txn, start, end)
+    iter_use_gaps(it, writer_gaps(writer))
 
 
-cdef int read_entry(Writer *w, const Meta *meta, kv_slice *message) except -1 nogil:
-    """Reads a live key's KeyValue. It points into the store, or into w.value if chunked."""
+cdef int read_entry(Writer *writer, const Meta *meta, kv_slice *message) except -1 nogil:
+    """Reads a live key's KeyValue. It points into the store, or into writer.value if chunked."""
     cdef Record rec
-    must(read_record(w.ops, w.txn, meta.mod_main, meta.mod_sub, &rec, &w.value))
+    must(read_record(writer.ops, writer.txn, meta.mod_main, meta.mod_sub, &rec, &writer.value))
     if rec.flags & REC_TOMBSTONE or not meta_live(meta):
         raise_for(REC_CORRUPT)
     message[0] = rec.kv
 
 
-cdef int read_value(Writer *w, const Meta *meta, kv_slice *value) except -1 nogil:
+cdef int read_value(Writer *writer, const Meta *meta, kv_slice *value) except -1 nogil:
     cdef kv_slice message
     cdef KeyValue kv
-    read_entry(w, meta, &message)
+    read_entry(writer, meta, &message)
     if decode_kv(message.p, message.n, &kv) != CODE_OK:
         raise_for(REC_CORRUPT)
     value[0] = kv.value
 
 
-cdef int read_range(Writer *w, const RangeReq *r, RespHeader *h, kv_buf *out) except -1 nogil:
+cdef int read_range(Writer *writer, const RangeReq *request, RespHeader *header,
+                    kv_buf *out) except -1 nogil:
     cdef int code
     if out != NULL:
-        if r.range_end.n:
-            counter_flush(&w.counter, w.txn)
-        h.revision = writer_seen(w)
-        must(range_execute(w.ops, w.txn, r, h.revision, w.compacted, max(w.compacted, 0), h,
-                           writer_gaps(w), &w.value, out, &code))
+        if request.range_end.n:
+            counter_flush(&writer.counter, writer.txn)
+        header.revision = writer_seen(writer)
+        must(range_execute(writer.ops, writer.txn, request, header.revision, writer.compacted,
+                           max(writer.compacted, 0), header, writer_gaps(writer), &writer.value,
+                           out, &code))
         if code != CODE_OK:
             raise_for(REC_CORRUPT)          # the caller has checked the revision
 
@@ -147,138 +149,147 @@ cdef int find_lease(const kv_store *ops, void *txn, int64_t lease) noexcept nogi
 
 # --- writing --------------------------------------------------------------------------------------
 
-cdef int stamp_revision(Writer *w) except -1 nogil:
+cdef int stamp_revision(Writer *writer) except -1 nogil:
     """Makes the stamp of a new revision from the signature."""
-    cdef const Signature *s = &w.signature
-    cdef Stamp *stamp = &w.stamp
-    if not (s.user and exists(number_user(&w.authors, w.ops, w.txn, s.user, &stamp.author))):
+    cdef const Signature *signature = &writer.signature
+    cdef Stamp *stamp = &writer.stamp
+    if not (signature.user and exists(
+            number_user(&writer.authors, writer.ops, writer.txn, signature.user, &stamp.author))):
         stamp.author = 0
-        if s.author.n:
-            must(number_author(&w.authors, w.ops, w.txn, s.author.p[0],
-                               kv_slice(s.author.p + 1, s.author.n - 1), &stamp.author))
-    stamp.time_ms = eras_next(&w.eras, s.clock_ms)
-    stamp.has_message = s.message.n != 0
-    eras_add(&w.eras, w.revision + 1, stamp.time_ms, w.compacted)
+        if signature.author.n:
+            must(number_author(&writer.authors, writer.ops, writer.txn, signature.author.p[0],
+                               kv_slice(signature.author.p + 1, signature.author.n - 1),
+                               &stamp.author))
+    stamp.time_ms = eras_next(&writer.eras, signature.clock_ms)
+    stamp.has_message = signature.message.n != 0
+    eras_add(&writer.eras, writer.revision + 1, stamp.time_ms, writer.compacted)
     if stamp.time_ms or stamp.author or stamp.has_message:
-        fold_event(&w.hash, EVENT_STAMP, stamp.time_ms, stamp.author, 0, s.message.p, s.message.n)
+        fold_event(&writer.hash, EVENT_STAMP, stamp.time_ms, stamp.author, 0, signature.message.p,
+                   signature.message.n)
 
 
-cdef bint write_key(Writer *w, KeyValue *kv, bint tombstone, Meta *old) except -1 nogil:
+cdef bint write_key(Writer *writer, KeyValue *kv, bint tombstone, Meta *old) except -1 nogil:
     """Calls write_version, then updates the counts, the lease's keys and the state hash."""
     cdef uint32_t crc
-    if w.sub == 0:
-        if tombstone and not (exists(index_get(w.ops, w.txn, kv.key, old)) and meta_live(old)):
+    if writer.sub == 0:
+        if tombstone and not (exists(index_get(writer.ops, writer.txn, kv.key, old))
+                              and meta_live(old)):
             return False
-        stamp_revision(w)
-    if not write_version(w.ops, w.txn, kv, w.sub, tombstone, &w.stamp, old, &crc):
+        stamp_revision(writer)
+    if not write_version(writer.ops, writer.txn, kv, writer.sub, tombstone, &writer.stamp,
+                         old, &crc):
         return False
     if not meta_live(old):
-        gaps_remove(&w.gaps, kv.key)
+        gaps_remove(&writer.gaps, kv.key)
     if tombstone or not meta_live(old):
-        counter_add(&w.counter, w.txn, kv.key, Position(kv.mod_revision, w.sub),
+        counter_add(&writer.counter, writer.txn, kv.key, Position(kv.mod_revision, writer.sub),
                     Tally(-1 if tombstone else 1, 1 if old.mod_main == 0 else 0))
     if old.lease:
-        must(lease_detach(w.ops, w.txn, old.lease, old.mod_main, old.mod_sub))
+        must(lease_detach(writer.ops, writer.txn, old.lease, old.mod_main, old.mod_sub))
     if kv.lease:
-        must(lease_attach(w.ops, w.txn, kv.lease, kv.mod_revision, w.sub))
-    fold_record(w, kv, tombstone)
-    w.sub += 1
+        must(lease_attach(writer.ops, writer.txn, kv.lease, kv.mod_revision, writer.sub))
+    fold_record(writer, kv, tombstone)
+    writer.sub += 1
     return True
 
 
-cdef int put_prepare(Writer *w, const PutReq *r) except -1 nogil:
+cdef int put_prepare(Writer *writer, const PutReq *request) except -1 nogil:
     cdef Meta meta
-    if r.lease and not exists(find_lease(w.ops, w.txn, r.lease)):
+    if request.lease and not exists(find_lease(writer.ops, writer.txn, request.lease)):
         return CODE_LEASE_NOT_FOUND
-    if r.ignore_value or r.ignore_lease:
-        if not exists(index_get(w.ops, w.txn, r.key, &meta)) or not meta_live(&meta):
+    if request.ignore_value or request.ignore_lease:
+        if (not exists(index_get(writer.ops, writer.txn, request.key, &meta))
+                or not meta_live(&meta)):
             return CODE_KEY_NOT_FOUND
     return CODE_OK
 
 
-cdef int keep_old(Writer *w, const PutReq *r, KeyValue *kv) except -1 nogil:
+cdef int keep_old(Writer *writer, const PutReq *request, KeyValue *kv) except -1 nogil:
     """Fills in the key's current value or lease, for ignore_value and ignore_lease."""
     cdef kv_slice value
     cdef Meta meta
-    must(index_get(w.ops, w.txn, r.key, &meta))
-    kv_buf_clear(&w.value)
-    read_value(w, &meta, &value)
-    if r.ignore_lease:
+    must(index_get(writer.ops, writer.txn, request.key, &meta))
+    kv_buf_clear(&writer.value)
+    read_value(writer, &meta, &value)
+    if request.ignore_lease:
         kv.lease = meta.lease
-    if r.ignore_value:
-        if w.value.n == 0:                  # the value is in the store, which is about to change
-            kv_put_bytes(&w.value, value.p, value.n)
-            check_memory(w.value.err)
-            value.p = w.value.p
+    if request.ignore_value:
+        if writer.value.n == 0:  # the value is in the store, which is about to change
+            kv_put_bytes(&writer.value, value.p, value.n)
+            check_memory(writer.value.err)
+            value.p = writer.value.p
         kv.value = value
 
 
-cdef int write_put(Writer *w, const PutReq *r, RespHeader *h, kv_buf *out) except -1 nogil:
-    cdef KeyValue kv = KeyValue(key=r.key, create_revision=0, mod_revision=w.revision + 1, version=0, value=r.value, lease=r.lease)
+cdef int write_put(Writer *writer, const PutReq *request, RespHeader *header,
+                   kv_buf *out) except -1 nogil:
+    cdef KeyValue kv = KeyValue(key=request.key, create_revision=0, mod_revision=writer.revision
+                                + 1, version=0, value=request.value, lease=request.lease)
     cdef kv_slice prev = kv_slice(NULL, 0)
     cdef Meta old
-    if r.ignore_value or r.ignore_lease:
-        keep_old(w, r, &kv)
-    write_key(w, &kv, False, &old)
-    w.puts += 1
-    w.put_bytes += kv.key.n + kv.value.n
+    if request.ignore_value or request.ignore_lease:
+        keep_old(writer, request, &kv)
+    write_key(writer, &kv, tombstone=False, old=&old)
+    writer.puts += 1
+    writer.put_bytes += kv.key.n + kv.value.n
     if out != NULL:
-        if r.prev_kv and meta_live(&old):
-            read_entry(w, &old, &prev)
-        h.revision = writer_seen(w)
-        put_put_response(out, h, prev)
+        if request.prev_kv and meta_live(&old):
+            read_entry(writer, &old, &prev)
+        header.revision = writer_seen(writer)
+        put_put_response(out, header, prev)
 
 
-cdef bint delete_key(Writer *w, kv_slice key, Meta *old) except -1 nogil:
+cdef bint delete_key(Writer *writer, kv_slice key, Meta *old) except -1 nogil:
     """Writes a tombstone if the key is live, and returns whether it was."""
-    cdef KeyValue kv = KeyValue(key=key, create_revision=0, mod_revision=w.revision + 1, version=0, value=kv_slice(NULL, 0), lease=0)
-    cdef bint deleted = write_key(w, &kv, True, old)
+    cdef KeyValue kv = KeyValue(key=key, create_revision=0, mod_revision=writer.revision + 1,
+                                version=0, value=kv_slice(NULL, 0), lease=0)
+    cdef bint deleted = write_key(writer, &kv, tombstone=True, old=old)
     if deleted:
-        w.deletes += 1
+        writer.deletes += 1
     return deleted
 
 
-cdef int64_t delete_keys(Writer *w) except -1 nogil:
-    cdef uint32_t before = w.sub
+cdef int64_t delete_keys(Writer *writer) except -1 nogil:
+    cdef uint32_t before = writer.sub
     cdef size_t at = 0
     cdef Meta old
-    check_memory(w.keys.err)
-    while at < w.keys.n:
-        if not delete_key(w, next_key(&w.keys, &at), &old):
+    check_memory(writer.keys.err)
+    while at < writer.keys.n:
+        if not delete_key(writer, next_key(&writer.keys, &at), &old):
             raise_for(REC_CORRUPT)
-    kv_buf_trim(&w.keys, SCRATCH_KEEP)
-    return w.sub - before
+    kv_buf_trim(&writer.keys, SCRATCH_KEEP)
+    return writer.sub - before
 
 
-cdef int add_prev(Writer *w, const Meta *meta) except -1 nogil:
+cdef int add_prev(Writer *writer, const Meta *meta) except -1 nogil:
     cdef kv_slice message
-    read_entry(w, meta, &message)
-    add_prev_kv(&w.prevs, message)
-    check_memory(w.prevs.err)
+    read_entry(writer, meta, &message)
+    add_prev_kv(&writer.prevs, message)
+    check_memory(writer.prevs.err)
 
 
-cdef int64_t write_delete(Writer *w, const DeleteReq *r, RespHeader *h,
+cdef int64_t write_delete(Writer *writer, const DeleteReq *request, RespHeader *header,
                           kv_buf *out) except -1 nogil:
-    cdef bint with_prev = r.prev_kv and out != NULL
+    cdef bint with_prev = request.prev_kv and out != NULL
     cdef int64_t deleted
     cdef IndexIter it
     cdef Meta old
-    if r.range_end.n == 0:
-        deleted = 1 if delete_key(w, r.key, &old) else 0
+    if request.range_end.n == 0:
+        deleted = 1 if delete_key(writer, request.key, &old) else 0
         if deleted and with_prev:
-            add_prev(w, &old)
+            add_prev(writer, &old)
     else:
-        kv_buf_clear(&w.keys)
-        writer_scan(w, &it, r.key, r.range_end)
+        kv_buf_clear(&writer.keys)
+        writer_scan(writer, &it, request.key, request.range_end)
         while exists(iter_next(&it)):
             if meta_live(&it.meta):
-                push_key(&w.keys, it.key)
+                push_key(&writer.keys, it.key)
                 if with_prev:
-                    add_prev(w, &it.meta)
+                    add_prev(writer, &it.meta)
         iter_close(&it)
-        deleted = delete_keys(w)
+        deleted = delete_keys(writer)
     if out != NULL:
-        h.revision = writer_seen(w)
-        put_delete_response(out, h, deleted, w.prevs.p, w.prevs.n)
-    kv_buf_trim(&w.prevs, SCRATCH_KEEP)
+        header.revision = writer_seen(writer)
+        put_delete_response(out, header, deleted, writer.prevs.p, writer.prevs.n)
+    kv_buf_trim(&writer.prevs, SCRATCH_KEEP)
     return deleted

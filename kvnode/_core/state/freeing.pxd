@@ -3,7 +3,7 @@
 from libc.stdint cimport int64_t, uint32_t, uint64_t
 
 from kvnode._core.bytes.buf cimport kv_buf
-from kvnode._core.state.requests cimport Exec
+from kvnode._core.state.requests cimport Executor
 
 cdef enum:
     RECORD_BYTES = 64          # what a record counts for in a debt, apart from its key and value
@@ -18,10 +18,11 @@ ctypedef struct Window:
     bint is_complete           # collecting has ended
 
 # Returns whether anything is left to free up to `limit`.
-cdef bint freeing_pending(const Exec *x, const Window *window, uint64_t limit) noexcept nogil
+cdef bint freeing_pending(const Executor *executor, const Window *window,
+                          uint64_t limit) noexcept nogil
 
 # Examines or deletes about `budget` records in the writer's transaction. The caller stores the
 # position (executor.cursor_*, executor.freed) and commits. Returns the number deleted, and adds
 # the work to *paid. A whole pass pays the bytes of the records that it examines.
-cdef int64_t free_slice(Exec *x, Window *window, uint64_t limit, uint64_t budget,
+cdef int64_t free_slice(Executor *executor, Window *window, uint64_t limit, uint64_t budget,
                         uint64_t *paid) except -1 nogil

@@ -52,10 +52,11 @@ ctypedef struct Due:
     uint32_t unpaid_bytes      # what its deletion pays of the debt
 
 
-cdef bint freeing_pending(const Exec *x, const Window *window, uint64_t limit) noexcept nogil:
-    if window.due.n or x.freed < limit or x.cursor_main < limit:
+cdef bint freeing_pending(const Executor *executor, const Window *window,
+                          uint64_t limit) noexcept nogil:
+    if window.due.n or executor.freed < limit or executor.cursor_main < limit:
         return True
-    return x.cursor_main == limit and x.cursor_sub > 0
+    return executor.cursor_main == limit and executor.cursor_sub > 0
 
 
 # --- the window is a heap -------------------------------------------------------------------------
@@ -78,12 +79,13 @@ cdef int pop_oldest(kv_buf *heap, Due *due) except -1 nogil:
 
 # --- slices ---------------------------------------------------------------------------------------
 
-cdef bint collect(Exec *x, Window *window, uint64_t budget, uint64_t *paid) except -1 nogil:
+cdef bint collect(Executor *executor, Window *window, uint64_t budget,
+                  uint64_t *paid) except -1 nogil:
     """Scans on from the window's end, and adds what is due. Returns whether the pass goes on."""
     cdef uint8_t space[REC_KEY_BYTES]
     cdef kv_slice key = record_key(space, window.end_main, window.end_sub, 0)
-    cdef Scan scan = scan_open(x.w.ops, x.w.txn, TREE_REVS, key)
-    cdef uint64_t main, spent = 0, limit = x.pass_limit
+    cdef Scan scan = scan_open(executor.writer.ops, executor.writer.txn, TREE_REVS, key)
+    cdef uint64_t main, spent = 0, limit = executor.pass_limit
     cdef uint32_t sub, chunk, size, share
     cdef bint obsolete
     cdef Record rec
@@ -114,19 +116,19 @@ cdef bint collect(Exec *x, Window *window, uint64_t budget, uint64_t *paid) exce
                 paid[0] -= share
                 push_due(&window.due, Due(main, sub, share))
             # A freed tombstone may be the prev of a newer record, so reads must not reach it.
-            x.freed = max(x.freed, main + 1 if obsolete else main)
+            executor.freed = max(executor.freed, main + 1 if obsolete else main)
         spent += 1 + scan.value.n // BYTES_PER_UNIT
     window.end_main = limit
     window.end_sub = 0
-    x.freed = max(x.freed, limit)
+    executor.freed = max(executor.freed, limit)
     must(scan_close(&scan))
     return False
 
 
-cdef int64_t delete_oldest(Exec *x, Window *window, uint64_t budget,
+cdef int64_t delete_oldest(Executor *executor, Window *window, uint64_t budget,
                            uint64_t *paid) except -1 nogil:
     """Deletes about `budget` due records. Returns how many of them still existed."""
-    cdef kv_buf *copy = &x.w.keys
+    cdef kv_buf *copy = &executor.writer.keys
     cdef uint64_t spent = 0
     cdef int64_t deleted = 0
     cdef kv_slice key
@@ -136,47 +138,49 @@ cdef int64_t delete_oldest(Exec *x, Window *window, uint64_t budget,
         pop_oldest(&window.due, &due)
         paid[0] += due.unpaid_bytes
         spent += 1
-        if exists(read_head(x.w.ops, x.w.txn, due.main, due.sub, &rec) or key_of_kv(rec.kv, &key)):
+        if exists(read_head(executor.writer.ops, executor.writer.txn, due.main, due.sub, &rec)
+                  or key_of_kv(rec.kv, &key)):
             kv_buf_clear(copy)
             kv_put_bytes(copy, key.p, key.n)
             check_memory(copy.err)
             key.p = copy.p
-            if free_version(x.w.ops, x.w.txn, key, &rec):
-                counter_remove(&x.w.counter, key)
+            if free_version(executor.writer.ops, executor.writer.txn, key, &rec):
+                counter_remove(&executor.writer.counter, key)
             spent += rec.kv_bytes // BYTES_PER_UNIT
             deleted += 1
     return deleted
 
 
-cdef int open_window(Exec *x, Window *window, uint64_t limit) except -1 nogil:
-    if limit != x.pass_limit:
+cdef int open_window(Executor *executor, Window *window, uint64_t limit) except -1 nogil:
+    if limit != executor.pass_limit:
         # Tombstones exactly at the previous limit were kept, so scan that revision again.
-        if x.cursor_main == x.pass_limit:
-            x.cursor_sub = 0
-        x.pass_limit = limit
-    window.end_main = x.cursor_main
-    window.end_sub = x.cursor_sub
+        if executor.cursor_main == executor.pass_limit:
+            executor.cursor_sub = 0
+        executor.pass_limit = limit
+    window.end_main = executor.cursor_main
+    window.end_sub = executor.cursor_sub
     window.is_complete = False
 
 
-cdef int64_t free_slice(Exec *x, Window *window, uint64_t limit, uint64_t budget,
+cdef int64_t free_slice(Executor *executor, Window *window, uint64_t limit, uint64_t budget,
                         uint64_t *paid) except -1 nogil:
     cdef int64_t deleted = 0
     if not window.due.n:
-        open_window(x, window, limit)
+        open_window(executor, window, limit)
     if not window.is_complete:
-        window.is_complete = (limit != x.pass_limit or not collect(x, window, budget, paid)
+        window.is_complete = (limit != executor.pass_limit
+                              or not collect(executor, window, budget, paid)
                               or window.due.n >= window.bytes_max)
     if window.is_complete:
         # Enough for all that one slice can collect: two for each record, and one more record.
-        deleted = delete_oldest(x, window, 2 * (budget + 1), paid)
+        deleted = delete_oldest(executor, window, 2 * (budget + 1), paid)
     if not window.due.n:
-        x.cursor_main = window.end_main
-        x.cursor_sub = window.end_sub
+        executor.cursor_main = window.end_main
+        executor.cursor_sub = window.end_sub
         window.bytes_max = min(max(4 * window.bytes_max, <size_t>WINDOW_BYTES_MIN),
                                <size_t>WINDOW_BYTES_MAX)
         kv_buf_trim(&window.due, WINDOW_BYTES_MIN)
-    counter_trim(&x.w.counter, x.w.txn, x.freed)
-    if not freeing_pending(x, window, limit):
-        gaps_clear(&x.w.gaps)
+    counter_trim(&executor.writer.counter, executor.writer.txn, executor.freed)
+    if not freeing_pending(executor, window, limit):
+        gaps_clear(&executor.writer.gaps)
     return deleted

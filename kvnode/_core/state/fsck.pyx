@@ -86,14 +86,14 @@ cdef class Slice:
     cdef kv_buf buf
 
 
-cdef int note(Slice c, kv_slice key, const char *text) except -1 with gil:
-    if not c.full:
-        c.findings.append((c.tree, bytes_of(key)[:KEY_SHOWN_BYTES], text.decode()))
-    c.full = len(c.findings) == FINDINGS_MAX
+cdef int note(Slice slice, kv_slice key, const char *text) except -1 with gil:
+    if not slice.full:
+        slice.findings.append((slice.tree, bytes_of(key)[:KEY_SHOWN_BYTES], text.decode()))
+    slice.full = len(slice.findings) == FINDINGS_MAX
 
 
-cdef int pause_at(Slice c, kv_slice key) except -1 with gil:
-    c.after = bytes_of(key)
+cdef int pause_at(Slice slice, kv_slice key) except -1 with gil:
+    slice.after = bytes_of(key)
 
 
 # A deliberate copy of key_index.pyx's hash64. A shared function could change without being noticed.
@@ -107,308 +107,314 @@ cdef uint64_t hist_hash(kv_slice key) noexcept nogil:
     return h ^ (h >> 33)
 
 
-cdef const char *compare_head(const Record *rec, const KeyValue *kv, const Meta *m) noexcept nogil:
+cdef const char *compare_head(const Record *rec, const KeyValue *kv,
+                              const Meta *meta) noexcept nogil:
     """Returns how an index entry differs from its record, or NULL if they agree."""
     cdef bint dead = (rec.flags & REC_TOMBSTONE) != 0
-    if dead != ((m.flags & META_TOMBSTONE) != 0):
+    if dead != ((meta.flags & META_TOMBSTONE) != 0):
         return b"key tree and record disagree whether the key is deleted"
-    if rec.depth != m.depth:
+    if rec.depth != meta.depth:
         return b"key tree and record disagree in depth"
-    if (<uint64_t>kv.create_revision != m.create or <uint64_t>kv.version != m.version
-            or <uint64_t>kv.lease != m.lease):
+    if (<uint64_t>kv.create_revision != meta.create or <uint64_t>kv.version != meta.version
+            or <uint64_t>kv.lease != meta.lease):
         return b"key tree and record disagree in create revision, version or lease"
-    if (not dead and m.size_code != size_code(kv.value.n)
-            or m.size_code and meta_kv_bytes(kv.key.n, m) != rec.kv_bytes):
+    if (not dead and meta.size_code != size_code(kv.value.n)
+            or meta.size_code and meta_kv_bytes(kv.key.n, meta) != rec.kv_bytes):
         return b"key tree and record disagree in the value's length"
     return NULL
 
 
 # ---- records -----------------------------------------------------------------------------------
 
-cdef int check_prev(Slice c, kv_slice at, const Record *rec, kv_slice key) except -1 nogil:
+cdef int check_prev(Slice slice, kv_slice at, const Record *rec, kv_slice key) except -1 nogil:
     cdef Record prev
     cdef kv_slice other
-    cdef int rc = read_head(c.ops, c.txn, rec.prev_main, rec.prev_sub, &prev)
+    cdef int rc = read_head(slice.ops, slice.txn, rec.prev_main, rec.prev_sub, &prev)
     if rc == REC_NONE:
-        note(c, at, b"previous record of the key is missing")
+        note(slice, at, b"previous record of the key is missing")
     elif rc == REC_OK:
         if key_of_kv(prev.kv, &other) != REC_OK or kv_slice_cmp(other, key) != 0:
-            note(c, at, b"previous record belongs to another key")
+            note(slice, at, b"previous record belongs to another key")
         elif (prev.depth + 1) % 64 != rec.depth:
-            note(c, at, b"depth does not follow the previous record's")
+            note(slice, at, b"depth does not follow the previous record's")
 
 
-cdef int check_in_hist(Slice c, kv_slice at, const Record *rec, kv_slice key) except -1 nogil:
+cdef int check_in_hist(Slice slice, kv_slice at, const Record *rec, kv_slice key) except -1 nogil:
     cdef uint8_t space[HIST_KEY_BYTES]
     cdef kv_slice v
     kv_store_be64(space, hist_hash(key))
     kv_store_be64(space + 8, rec.main)
     kv_store_be32(space + 16, rec.sub)
-    c.sparse += 1
-    if c.ops.get(c.txn, TREE_HIST, kv_slice(&space[0], HIST_KEY_BYTES), &v) != ST_OK:
-        note(c, at, b"version is missing in the history tree")
+    slice.sparse += 1
+    if slice.ops.get(slice.txn, TREE_HIST, kv_slice(&space[0], HIST_KEY_BYTES), &v) != ST_OK:
+        note(slice, at, b"version is missing in the history tree")
 
 
-cdef int check_record(Slice c, kv_slice at, Record *rec) except -1 nogil:
+cdef int check_record(Slice slice, kv_slice at, Record *rec) except -1 nogil:
     cdef KeyValue kv
     cdef Meta meta
     cdef StampMessage stamp
-    if finish_record(c.ops, c.txn, rec, &c.buf) != REC_OK:
-        return note(c, at, b"a chunk of the record is missing or damaged (CRC)")
+    if finish_record(slice.ops, slice.txn, rec, &slice.buf) != REC_OK:
+        return note(slice, at, b"a chunk of the record is missing or damaged (CRC)")
     if decode_kv(rec.kv.p, rec.kv.n, &kv) != 0 or kv.key.n == 0:
-        return note(c, at, b"record holds no KeyValue message")
+        return note(slice, at, b"record holds no KeyValue message")
     if <uint64_t>kv.mod_revision != rec.main:
-        return note(c, at, b"record's message has another revision")
+        return note(slice, at, b"record's message has another revision")
     if rec.flags & REC_TOMBSTONE:
-        c.tombstones += 1
+        slice.tombstones += 1
         if kv.value.n or kv.create_revision or kv.version or kv.lease:
-            note(c, at, b"tombstone holds more than its key")
-    if index_get(c.ops, c.txn, kv.key, &meta) != REC_OK:
-        note(c, at, b"record's key is not in the key tree")
+            note(slice, at, b"tombstone holds more than its key")
+    if index_get(slice.ops, slice.txn, kv.key, &meta) != REC_OK:
+        note(slice, at, b"record's key is not in the key tree")
     elif meta.mod_main < rec.main or (meta.mod_main == rec.main and meta.mod_sub < rec.sub):
-        note(c, at, b"record is newer than its key's entry in the key tree")
+        note(slice, at, b"record is newer than its key's entry in the key tree")
     elif meta.mod_main == rec.main and meta.mod_sub == rec.sub:
-        c.heads += 1
+        slice.heads += 1
         if compare_head(rec, &kv, &meta) != NULL:
-            note(c, at, compare_head(rec, &kv, &meta))
-    if read_stamp(c.ops, c.txn, rec.main, &rec.stamp, &stamp) != REC_OK:
-        note(c, at, b"record's author or message is missing or damaged (CRC)")
-    if rec.prev_main > c.compact:
-        check_prev(c, at, rec, kv.key)
+            note(slice, at, compare_head(rec, &kv, &meta))
+    if read_stamp(slice.ops, slice.txn, rec.main, &rec.stamp, &stamp) != REC_OK:
+        note(slice, at, b"record's author or message is missing or damaged (CRC)")
+    if rec.prev_main > slice.compact:
+        check_prev(slice, at, rec, kv.key)
     if rec.depth == 0:
-        check_in_hist(c, at, rec, kv.key)
+        check_in_hist(slice, at, rec, kv.key)
 
 
 # Each scan_* function returns False if the store could not be read.
-cdef bint scan_records(Slice c, kv_slice start, uint64_t bytes_max) except -1 nogil:
-    cdef Scan scan = scan_open(c.ops, c.txn, TREE_REVS, start)
+cdef bint scan_records(Slice slice, kv_slice start, uint64_t bytes_max) except -1 nogil:
+    cdef Scan scan = scan_open(slice.ops, slice.txn, TREE_REVS, start)
     cdef Record rec
     cdef uint64_t main
     cdef uint32_t sub, chunk, chunks = 1
     cdef bint known = False
     while scan_next(&scan):
         if decode_record_key(scan.key, &main, &sub, &chunk) != REC_OK:
-            note(c, scan.key, b"key is not a revision")
+            note(slice, scan.key, b"key is not a revision")
             continue
-        if chunk == 0 and (c.size >= bytes_max or c.full):
-            pause_at(c, scan.key)
+        if chunk == 0 and (slice.size >= bytes_max or slice.full):
+            pause_at(slice, scan.key)
             break
-        c.size += scan.key.n + scan.value.n
+        slice.size += scan.key.n + scan.value.n
         if chunk == 0:
-            c.records += 1
+            slice.records += 1
             known = decode_record(scan.value, main, sub, &rec) == REC_OK
             if known:
                 chunks = record_chunks(&rec)
-                check_record(c, scan.key, &rec)
+                check_record(slice, scan.key, &rec)
             else:
-                note(c, scan.key, b"record is damaged (CRC or header)")
-        elif c.records == 0 or (known and (main != rec.main or sub != rec.sub or chunk >= chunks)):
-            note(c, scan.key, b"chunk belongs to no record")
+                note(slice, scan.key, b"record is damaged (CRC or header)")
+        elif (slice.records == 0
+              or (known and (main != rec.main or sub != rec.sub or chunk >= chunks))):
+            note(slice, scan.key, b"chunk belongs to no record")
     return scan_close(&scan) == ST_OK
 
 
 # ---- keys --------------------------------------------------------------------------------------
 
-cdef int check_leased(Slice c, kv_slice key, const Meta *m) except -1 nogil:
+cdef int check_leased(Slice slice, kv_slice key, const Meta *meta) except -1 nogil:
     cdef uint8_t space[LEASE_KEY_BYTES]
-    cdef kv_slice v, entry = lease_entry(space, m.lease, m.mod_main, m.mod_sub)
-    c.leased += 1
-    if c.ops.get(c.txn, TREE_LEASE_KEYS, entry, &v) != ST_OK:
-        note(c, key, b"the key is missing among its lease's keys")
+    cdef kv_slice v, entry = lease_entry(space, meta.lease, meta.mod_main, meta.mod_sub)
+    slice.leased += 1
+    if slice.ops.get(slice.txn, TREE_LEASE_KEYS, entry, &v) != ST_OK:
+        note(slice, key, b"the key is missing among its lease's keys")
 
 
-cdef int check_entry(Slice c, kv_slice key, const Meta *m) except -1 nogil:
+cdef int check_entry(Slice slice, kv_slice key, const Meta *meta) except -1 nogil:
     cdef Record rec
     cdef KeyValue kv
     cdef kv_slice other
-    cdef int rc = read_head(c.ops, c.txn, m.mod_main, m.mod_sub, &rec)
-    c.records += 1
-    c.size += key.n + sizeof(Meta)
-    if m.flags & META_TOMBSTONE:
-        c.tombstones += 1
-    elif m.lease:
-        check_leased(c, key, m)
+    cdef int rc = read_head(slice.ops, slice.txn, meta.mod_main, meta.mod_sub, &rec)
+    slice.records += 1
+    slice.size += key.n + sizeof(Meta)
+    if meta.flags & META_TOMBSTONE:
+        slice.tombstones += 1
+    elif meta.lease:
+        check_leased(slice, key, meta)
     if rc == REC_NONE:
-        note(c, key, b"the key's latest record is missing")
+        note(slice, key, b"the key's latest record is missing")
     elif rc != REC_OK:
-        note(c, key, b"the key's latest record is damaged (CRC or header)")
+        note(slice, key, b"the key's latest record is damaged (CRC or header)")
     elif key_of_kv(rec.kv, &other) != REC_OK or kv_slice_cmp(other, key) != 0:
-        note(c, key, b"the key's entry points to a record of another key")
+        note(slice, key, b"the key's entry points to a record of another key")
     elif rec.kv_bytes == rec.kv.n:
         if decode_kv(rec.kv.p, rec.kv.n, &kv) != 0:
-            note(c, key, b"the key's latest record holds no KeyValue message")
-        elif compare_head(&rec, &kv, m) != NULL:
-            note(c, key, compare_head(&rec, &kv, m))
+            note(slice, key, b"the key's latest record holds no KeyValue message")
+        elif compare_head(&rec, &kv, meta) != NULL:
+            note(slice, key, compare_head(&rec, &kv, meta))
 
 
-cdef bint scan_keys(Slice c, kv_slice start, uint64_t count_max) except -1 nogil:
+cdef bint scan_keys(Slice slice, kv_slice start, uint64_t count_max) except -1 nogil:
     cdef IndexIter it
-    iter_init(&it, c.ops, c.txn, start, kv_slice(<const uint8_t *>b"\0", 1))
+    iter_init(&it, slice.ops, slice.txn, start, kv_slice(<const uint8_t *>b"\0", 1))
     cdef int rc = iter_next(&it)
-    while rc == REC_OK and c.records < count_max and not c.full:
-        check_entry(c, it.key, &it.meta)
+    while rc == REC_OK and slice.records < count_max and not slice.full:
+        check_entry(slice, it.key, &it.meta)
         rc = iter_next(&it)
     if rc == REC_OK:
-        pause_at(c, it.key)
+        pause_at(slice, it.key)
     elif rc == REC_CORRUPT:
         # Long keys are read from their records, so the scan cannot pass a damaged one.
-        note(c, it.key, b"an entry is damaged, so the rest of the key tree was not checked")
+        note(slice, it.key, b"an entry is damaged, so the rest of the key tree was not checked")
     iter_close(&it)
     return rc != REC_FAILED
 
 
 # ---- counts ------------------------------------------------------------------------------------
 
-cdef bint scan_blocks(Slice c, kv_slice start, uint64_t count_max) except -1 nogil:
+cdef bint scan_blocks(Slice slice, kv_slice start, uint64_t count_max) except -1 nogil:
     """Checks whole blocks from the one of the key `start`, until count_max entries are counted."""
     cdef Block block
     cdef Tally stored, actual
-    cdef int rc = block_find(c.ops, c.txn, start, &block)
+    cdef int rc = block_find(slice.ops, slice.txn, start, &block)
     if rc == REC_OK and kv_slice_cmp(block.lower, start) > 0:
-        note(c, start, b"the key is in no block")
+        note(slice, start, b"the key is in no block")
     while rc == REC_OK:
-        rc = block_recount(c.ops, c.txn, &block, &stored, &actual)
+        rc = block_recount(slice.ops, slice.txn, &block, &stored, &actual)
         if rc != REC_OK:
             break
         if stored.live != actual.live or stored.entries != actual.entries:
-            note(c, block.lower, b"the block's counts differ from the key tree")
-        c.records += actual.entries
+            note(slice, block.lower, b"the block's counts differ from the key tree")
+        slice.records += actual.entries
         start = block.upper
         if start.n == 0:
             break
-        rc = block_find(c.ops, c.txn, start, &block)
+        rc = block_find(slice.ops, slice.txn, start, &block)
         if rc == REC_OK and kv_slice_cmp(block.lower, start) != 0:
-            note(c, start, b"no block starts where this one ends")
-        if rc == REC_OK and (c.records >= count_max or c.full):
-            pause_at(c, start)
+            note(slice, start, b"no block starts where this one ends")
+        if rc == REC_OK and (slice.records >= count_max or slice.full):
+            pause_at(slice, start)
             break
     if rc == REC_CORRUPT:
-        note(c, start, b"a block or its keys are damaged, so the later blocks were not checked")
+        note(slice, start, b"a block or its keys are damaged, so the later blocks were not checked")
     return rc != REC_FAILED
 
 
-cdef bint matches_record(Slice c, const ChangeIter *it) noexcept nogil:
+cdef bint matches_record(Slice slice, const ChangeIter *it) noexcept nogil:
     cdef Record rec
     cdef kv_slice key
-    if read_head(c.ops, c.txn, it.change.main, it.change.sub, &rec) or key_of_kv(rec.kv, &key):
+    if (read_head(slice.ops, slice.txn, it.change.main, it.change.sub, &rec)
+            or key_of_kv(rec.kv, &key)):
         return False
-    c.size += rec.kv.n
+    slice.size += rec.kv.n
     key.n = min(key.n, <size_t>SHORT_KEY_MAX)
     return (kv_slice_cmp(key, it.key) == 0
             and it.change.live == (-1 if rec.flags & REC_TOMBSTONE else 1))
 
 
-cdef bint scan_changes(Slice c, kv_slice start, uint64_t bytes_max) except -1 nogil:
+cdef bint scan_changes(Slice slice, kv_slice start, uint64_t bytes_max) except -1 nogil:
     """Checks the changes after `start`, which is empty or the key of a record."""
     cdef uint8_t space[REC_KEY_BYTES]
     cdef Position after = Position(0, 0)
     cdef ChangeIter it
     if start.n == REC_KEY_BYTES:
         after = Position(kv_load_be64(start.p), kv_load_be32(start.p + 8))
-    changes_open(&it, c.ops, c.txn, after)
+    changes_open(&it, slice.ops, slice.txn, after)
     cdef int rc = changes_next(&it)
     while rc == REC_OK:
-        c.records += 1
-        c.size += sizeof(it.change) + it.key.n
-        if it.change.main > c.compact and not matches_record(c, &it):
-            note(c, it.key, b"a counted creation or deletion differs from its record")
-        if c.size >= bytes_max or c.full:
-            pause_at(c, record_key(space, it.change.main, it.change.sub, 0))
+        slice.records += 1
+        slice.size += sizeof(it.change) + it.key.n
+        if it.change.main > slice.compact and not matches_record(slice, &it):
+            note(slice, it.key, b"a counted creation or deletion differs from its record")
+        if slice.size >= bytes_max or slice.full:
+            pause_at(slice, record_key(space, it.change.main, it.change.sub, 0))
             break
         rc = changes_next(&it)
     if rc == REC_CORRUPT:
-        note(c, it.scan.key, b"a chunk of changes is damaged, so the later ones were not checked")
+        note(slice, it.scan.key,
+             b"a chunk of changes is damaged, so the later ones were not checked")
     changes_close(&it)
     return rc != REC_FAILED
 
 
 # ---- history, leases, stamps -------------------------------------------------------------------
 
-cdef int check_hist(Slice c, kv_slice k) except -1 nogil:
+cdef int check_hist(Slice slice, kv_slice k) except -1 nogil:
     cdef kv_slice key
     cdef Record rec
     if k.n != HIST_KEY_BYTES:
-        note(c, k, b"key is not (hash, revision)")
-    elif read_head(c.ops, c.txn, kv_load_be64(k.p + 8), kv_load_be32(k.p + 16), &rec) != REC_OK:
-        note(c, k, b"points to a record that is missing or damaged")
+        note(slice, k, b"key is not (hash, revision)")
+    elif read_head(slice.ops, slice.txn, kv_load_be64(k.p + 8), kv_load_be32(k.p + 16),
+                   &rec) != REC_OK:
+        note(slice, k, b"points to a record that is missing or damaged")
     elif key_of_kv(rec.kv, &key) != REC_OK or hist_hash(key) != kv_load_be64(k.p):
-        note(c, k, b"points to a record of another key")
+        note(slice, k, b"points to a record of another key")
     elif rec.depth != 0:
-        note(c, k, b"points to a record that is not a 64th version")
+        note(slice, k, b"points to a record that is not a 64th version")
 
 
-cdef int check_lease(Slice c, kv_slice k, kv_slice v) except -1 nogil:
+cdef int check_lease(Slice slice, kv_slice k, kv_slice v) except -1 nogil:
     cdef int64_t id
     cdef Lease lease
     if decode_lease_record(k, v, &id, &lease) != REC_OK:
-        note(c, k, b"lease is damaged (CRC or header)")
+        note(slice, k, b"lease is damaged (CRC or header)")
     elif id == 0 or lease.ttl < 1 or lease.remaining < 0 or lease.remaining > lease.ttl:
-        note(c, k, b"lease has an invalid id, TTL or remaining time")
+        note(slice, k, b"lease has an invalid id, TTL or remaining time")
 
 
-cdef int check_attached(Slice c, kv_slice k) except -1 nogil:
+cdef int check_attached(Slice slice, kv_slice k) except -1 nogil:
     cdef Record rec
     cdef Lease lease
     cdef Meta meta
     cdef kv_slice key
     if k.n != LEASE_KEY_BYTES:
-        return note(c, k, b"key is not (lease, revision)")
+        return note(slice, k, b"key is not (lease, revision)")
     cdef uint64_t id = kv_load_be64(k.p), main = kv_load_be64(k.p + 8)
     cdef uint32_t sub = kv_load_be32(k.p + 16)
-    if lease_get(c.ops, c.txn, <int64_t>id, &lease) == REC_NONE:
-        note(c, k, b"points to a lease that does not exist")
-    if read_head(c.ops, c.txn, main, sub, &rec) != REC_OK or key_of_kv(rec.kv, &key) != REC_OK:
-        note(c, k, b"points to a record that is missing or damaged")
-    elif (index_get(c.ops, c.txn, key, &meta) != REC_OK or meta.mod_main != main
+    if lease_get(slice.ops, slice.txn, <int64_t>id, &lease) == REC_NONE:
+        note(slice, k, b"points to a lease that does not exist")
+    if (read_head(slice.ops, slice.txn, main, sub, &rec) != REC_OK
+            or key_of_kv(rec.kv, &key) != REC_OK):
+        note(slice, k, b"points to a record that is missing or damaged")
+    elif (index_get(slice.ops, slice.txn, key, &meta) != REC_OK or meta.mod_main != main
             or meta.mod_sub != sub or meta.flags & META_TOMBSTONE):
-        note(c, k, b"points to a record that is not its key's latest")
+        note(slice, k, b"points to a record that is not its key's latest")
     elif meta.lease != id:
-        note(c, k, b"points to a record with another lease")
+        note(slice, k, b"points to a record with another lease")
 
 
-cdef bint scan_entries(Slice c, kv_slice start, uint64_t count_max) except -1 nogil:
-    cdef Scan scan = scan_open(c.ops, c.txn, c.tree, start)
+cdef bint scan_entries(Slice slice, kv_slice start, uint64_t count_max) except -1 nogil:
+    cdef Scan scan = scan_open(slice.ops, slice.txn, slice.tree, start)
     while scan_next(&scan):
-        if c.records >= count_max or c.full:
-            pause_at(c, scan.key)
+        if slice.records >= count_max or slice.full:
+            pause_at(slice, scan.key)
             break
-        if c.tree in (TREE_HIST, TREE_LEASE_KEYS) and scan.value.n:
-            note(c, scan.key, b"the entry has a value")
-        elif c.tree == TREE_HIST:
-            check_hist(c, scan.key)
-        elif c.tree == TREE_LEASES:
-            check_lease(c, scan.key, scan.value)
-        elif c.tree == TREE_STAMPS:
-            if check_stamp_entry(c.ops, c.txn, scan.key, scan.value) != REC_OK:
-                note(c, scan.key, b"entry is damaged (CRC), or is a message without a record")
+        if slice.tree in (TREE_HIST, TREE_LEASE_KEYS) and scan.value.n:
+            note(slice, scan.key, b"the entry has a value")
+        elif slice.tree == TREE_HIST:
+            check_hist(slice, scan.key)
+        elif slice.tree == TREE_LEASES:
+            check_lease(slice, scan.key, scan.value)
+        elif slice.tree == TREE_STAMPS:
+            if check_stamp_entry(slice.ops, slice.txn, scan.key, scan.value) != REC_OK:
+                note(slice, scan.key, b"entry is damaged (CRC), or is a message without a record")
         else:
-            check_attached(c, scan.key)
-        c.records += 1
+            check_attached(slice, scan.key)
+        slice.records += 1
     return scan_close(&scan) == ST_OK
 
 
 # ---- any tree ----------------------------------------------------------------------------------
 
-cdef bint scan_structure(Slice c, kv_slice start, uint64_t bytes_max) except -1 nogil:
-    cdef Scan scan = scan_open(c.ops, c.txn, c.tree, start)
+cdef bint scan_structure(Slice slice, kv_slice start, uint64_t bytes_max) except -1 nogil:
+    cdef Scan scan = scan_open(slice.ops, slice.txn, slice.tree, start)
     cdef kv_slice value, previous = kv_slice(NULL, 0)
     cdef bint whole = start.n == 0
     while scan_next(&scan):
         if previous.n and kv_slice_cmp(previous, scan.key) >= 0:
-            note(c, scan.key, b"the key is out of order")
-        elif c.ops.get(c.txn, c.tree, scan.key, &value) != ST_OK:
-            note(c, scan.key, b"a search does not find the key")
-        if c.size >= bytes_max or c.full:
-            pause_at(c, scan.key)
+            note(slice, scan.key, b"the key is out of order")
+        elif slice.ops.get(slice.txn, slice.tree, scan.key, &value) != ST_OK:
+            note(slice, scan.key, b"a search does not find the key")
+        if slice.size >= bytes_max or slice.full:
+            pause_at(slice, scan.key)
             whole = False
             break
         previous = scan.key
-        c.records += 1
-        c.size += SEARCH_BYTES + scan.key.n + scan.value.n
+        slice.records += 1
+        slice.size += SEARCH_BYTES + scan.key.n + scan.value.n
     if scan_close(&scan) != ST_OK:
         return False
-    if whole and c.records != c.ops.entries(c.txn, c.tree):
-        note(c, start, b"the tree does not have as many entries as it counts")
+    if whole and slice.records != slice.ops.entries(slice.txn, slice.tree):
+        note(slice, start, b"the tree does not have as many entries as it counts")
     return True
 
 
@@ -458,25 +464,26 @@ cdef class Checker:
 
     cdef Slice run(self, scan_fn scan, int tree, kv_slice start, uint64_t limit):
         cdef ReadTxn txn = ReadTxn(self.store)
-        cdef Slice c = Slice()
+        cdef Slice slice = Slice()
         cdef kv_slice value
         cdef bint readable
-        c.findings = []
-        c.ops = txn.ops
-        c.txn = txn.txn
-        c.tree = tree
-        if c.ops.get(c.txn, TREE_META, slice_of(b"compact"), &value) == ST_OK and value.n >= 8:
-            c.compact = kv_load_u64(value.p)
+        slice.findings = []
+        slice.ops = txn.ops
+        slice.txn = txn.txn
+        slice.tree = tree
+        if (slice.ops.get(slice.txn, TREE_META, slice_of(b"compact"), &value) == ST_OK
+                and value.n >= 8):
+            slice.compact = kv_load_u64(value.p)
         try:
             with nogil:
-                readable = scan(c, start, limit)
+                readable = scan(slice, start, limit)
         finally:
             txn.end()
-            kv_buf_free(&c.buf)
+            kv_buf_free(&slice.buf)
         if not readable:
-            text = c.ops.last_error(c.ops.env).decode("utf-8", "replace")
-            c.findings.append((tree, b"", f"the store could not be read: {text}"))
-        return c
+            text = slice.ops.last_error(slice.ops.env).decode("utf-8", "replace")
+            slice.findings.append((tree, b"", f"the store could not be read: {text}"))
+        return slice
 
     def structure(self, int tree, bytes start not None, uint64_t bytes_max):
         return self.run(scan_structure, tree, slice_of(start), bytes_max)

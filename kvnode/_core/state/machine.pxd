@@ -4,7 +4,7 @@ from libc.stdint cimport uint8_t, uint64_t
 
 from kvnode._core.bytes.buf cimport kv_buf, kv_slice
 from kvnode._core.state.freeing cimport Window
-from kvnode._core.state.requests cimport Exec
+from kvnode._core.state.requests cimport Executor
 from kvnode._core.storage.store cimport Store
 
 # Results for one gateway incarnation.
@@ -23,8 +23,8 @@ ctypedef struct HashSample:
     uint64_t hash
 
 # The part of a Machine that is used without the GIL.
-ctypedef struct Loop:
-    Exec x
+ctypedef struct MachineState:
+    Executor executor
     uint64_t applied_index
     uint64_t applied_term
     uint8_t format            # the newest entry format that it can apply
@@ -35,16 +35,16 @@ ctypedef struct Loop:
     void *store               # Machine.store
     void *migrations          # the argument of the running `apply`
     kv_buf outcome            # of the current group
-    Outbox *outs
-    size_t outs_n
-    size_t outs_cap
+    Outbox *outboxes
+    size_t outbox_count
+    size_t outbox_capacity
     uint64_t repeated         # groups answered from their stored outcome
     uint64_t started_ns       # when the current transaction started
     HashSample samples[SAMPLE_LEVELS][SAMPLE_ROWS]
 
 cdef class Machine:
     cdef Store store
-    cdef Loop loop
+    cdef MachineState state
     cdef Window window
     cdef bint dead
     cdef readonly uint64_t paid_bytes         # by the last call of free_some

@@ -116,7 +116,7 @@ cdef enum:
     ENTRY_NORMAL = 0
     ENTRY_CONFIGURATION = 1
     OUT_KEEP = 4 << 20         # larger result buffers are released after use
-    OUTS_KEEP = 64
+    OUTBOXES_KEEP = 64
 
 
 cdef packed struct EntryHeader:
@@ -133,49 +133,52 @@ cdef uint64_t AT_LIMIT = <uint64_t>1 << AT_LIMIT_BIT
 
 # --- results --------------------------------------------------------------------------------------
 
-cdef kv_buf *out_for(Loop *m, uint64_t incarnation) except NULL nogil:
+cdef kv_buf *outbox_for(MachineState *machine, uint64_t incarnation) except NULL nogil:
     """Returns the buffer for the results of a gateway incarnation."""
-    cdef Outbox *outs
+    cdef Outbox *outboxes
     cdef size_t i, cap
-    for i in range(m.outs_n):
-        if m.outs[i].incarnation == incarnation:
-            return &m.outs[i].buf
-    if m.outs_n == m.outs_cap:
-        cap = m.outs_cap * 2 if m.outs_cap else 8
-        outs = <Outbox *>realloc(m.outs, cap * sizeof(Outbox))
-        check_memory(outs == NULL)
-        memset(&outs[m.outs_cap], 0, (cap - m.outs_cap) * sizeof(Outbox))
-        m.outs = outs
-        m.outs_cap = cap
-    m.outs[m.outs_n].incarnation = incarnation
-    m.outs_n += 1
-    return &m.outs[m.outs_n - 1].buf
+    for i in range(machine.outbox_count):
+        if machine.outboxes[i].incarnation == incarnation:
+            return &machine.outboxes[i].buf
+    if machine.outbox_count == machine.outbox_capacity:
+        cap = machine.outbox_capacity * 2 if machine.outbox_capacity else 8
+        outboxes = <Outbox *>realloc(machine.outboxes, cap * sizeof(Outbox))
+        check_memory(outboxes == NULL)
+        memset(&outboxes[machine.outbox_capacity], 0,
+               (cap - machine.outbox_capacity) * sizeof(Outbox))
+        machine.outboxes = outboxes
+        machine.outbox_capacity = cap
+    machine.outboxes[machine.outbox_count].incarnation = incarnation
+    machine.outbox_count += 1
+    return &machine.outboxes[machine.outbox_count - 1].buf
 
 
-cdef void reset_outs(Loop *m) noexcept nogil:
+cdef void reset_outboxes(MachineState *machine) noexcept nogil:
     cdef size_t i
-    for i in range(m.outs_n):
-        kv_buf_trim(&m.outs[i].buf, OUT_KEEP if i < OUTS_KEEP else 0)
-    m.outs_n = 0
+    for i in range(machine.outbox_count):
+        kv_buf_trim(&machine.outboxes[i].buf, OUT_KEEP if i < OUTBOXES_KEEP else 0)
+    machine.outbox_count = 0
 
 
 # --- one group ------------------------------------------------------------------------------------
 
-cdef int repeat(Loop *m, const Group *g, Session *s, kv_slice outcome, kv_buf *out) except -1 nogil:
+cdef int repeat(MachineState *machine, const Group *group, Session *session, kv_slice outcome,
+                kv_buf *out) except -1 nogil:
     """Answers a group that was executed before from its outcome. Returns CODE_*."""
-    cdef Exec *x = &m.x
+    cdef Executor *executor = &machine.executor
     cdef int64_t n = outcome_requests(outcome)
     cdef size_t at
     if n < 0:
         raise_for(REC_CORRUPT)
-    if n != g.count:                    # the sequence was reused for different requests
+    if n != group.count:                    # the sequence was reused for different requests
         return CODE_MALFORMED
-    session_touch(&x.sessions, s, g.lowest, x.index)
-    m.repeated += 1
-    fold_event(&x.w.hash, EVENT_REPEATED, g.session, g.sequence, s.lowest, NULL, 0)
+    session_touch(&executor.sessions, session, group.lowest, executor.index)
+    machine.repeated += 1
+    fold_event(&executor.writer.hash, EVENT_REPEATED, group.session, group.sequence, session.lowest,
+               NULL, 0)
     if out != NULL:
-        at = res_open_group(out, g.slot, g.incarnation, STATE_REPEATED, CODE_OK)
-        put_results(x.head, outcome, out, at)
+        at = res_open_group(out, group.slot, group.incarnation, STATE_REPEATED, CODE_OK)
+        put_results(executor.head, outcome, out, at)
     return CODE_OK
 
 
@@ -188,187 +191,190 @@ cdef inline bint is_audited(int kind) noexcept nogil:
     return kind == KIND_COMPACT or KIND_AUTH_ENABLE <= kind <= KIND_ROLE_REVOKE_PERMISSION
 
 
-cdef int execute_audited(Loop *m, const Group *g, const Request *q, uint32_t user, bint internal,
-                         kv_buf *out) except -1 with gil:
+cdef int execute_audited(MachineState *machine, const Group *group, const Request *request,
+                         uint32_t user, bint internal, kv_buf *out) except -1 with gil:
     """Like `exec_request`. It first looks up the user, whom the request may delete."""
-    cdef Writer *w = &m.x.w
+    cdef Writer *writer = &machine.executor.writer
     found = None
-    if grants_on(&m.x.grants):
-        found = auth_tree(w.ops, w.txn).get(NUMBER + (<object>user).to_bytes(4, "big"))
-    cdef int code = exec_request(&m.x, q, user, internal, out, &m.outcome)
+    if grants_on(&machine.executor.grants):
+        found = auth_tree(writer.ops, writer.txn).get(NUMBER + (<object>user).to_bytes(4, "big"))
+    cdef int code = exec_request(&machine.executor, request, user, internal, out, &machine.outcome)
     if code == CODE_OK:
         user_name = (found or b"")[4:]      # it follows the user's number of tokens
-        (<list>m.audited).append(
-            (m.x.index, q.kind, bytes_of(q.body), g.user, user_name, bytes_of(q.author)))
+        (<list>machine.audited).append(
+            (machine.executor.index, request.kind, bytes_of(request.body), group.user, user_name,
+             bytes_of(request.author)))
     return code
 
 
-cdef int execute(Loop *m, const Group *g, kv_buf *out) except -1 nogil:
-    """Executes the group's requests in order and leaves its outcome in m.outcome."""
-    cdef Exec *x = &m.x
-    cdef bint internal = g.session == 0 or g.user == USER_NODE
+cdef int execute(MachineState *machine, const Group *group, kv_buf *out) except -1 nogil:
+    """Executes the group's requests in order and leaves its outcome in machine.outcome."""
+    cdef Executor *executor = &machine.executor
+    cdef bint internal = group.session == 0 or group.user == USER_NODE
     cdef size_t at = 0, open_at = 0, outcome_at
-    cdef uint32_t left, user = 0 if g.user == USER_NODE else g.user
+    cdef uint32_t left, user = 0 if group.user == USER_NODE else group.user
     cdef kv_slice outcome
-    cdef Request q
-    cdef kv_rd r
+    cdef Request request
+    cdef kv_rd reader
     cdef int code
-    kv_buf_clear(&m.outcome)
-    x.budget.stored_max = g.stored_max
-    x.clock_ms = g.time_ms
+    kv_buf_clear(&machine.outcome)
+    executor.budget.stored_max = group.stored_max
+    executor.clock_ms = group.time_ms
     if out != NULL:
-        at = res_open_group(out, g.slot, g.incarnation, STATE_EXECUTED, CODE_OK)
-    env_requests(g, &r, &left)
-    while env_next_request(&r, &left, &q) == ENV_ITEM:
+        at = res_open_group(out, group.slot, group.incarnation, STATE_EXECUTED, CODE_OK)
+    env_requests(group, &reader, &left)
+    while env_next_request(&reader, &left, &request) == ENV_ITEM:
         if out != NULL:
-            open_at = res_open(out, at, q.kind)
-        outcome_at = m.outcome.n
-        if m.responding and is_audited(q.kind):
-            code = execute_audited(m, g, &q, user, internal, out)
+            open_at = res_open(out, at, request.kind)
+        outcome_at = machine.outcome.n
+        if machine.responding and is_audited(request.kind):
+            code = execute_audited(machine, group, &request, user, internal, out)
         else:
-            code = exec_request(x, &q, user, internal, out, &m.outcome)
-        if m.responding:
-            meter_request(q.kind, code)
-            if q.kind == KIND_LEASE_GRANT and code == CODE_OK:
-                LEASE_TTL.observe(granted_ttl(&x.leases))
+            code = exec_request(executor, &request, user, internal, out, &machine.outcome)
+        if machine.responding:
+            meter_request(request.kind, code)
+            if request.kind == KIND_LEASE_GRANT and code == CODE_OK:
+                LEASE_TTL.observe(granted_ttl(&executor.leases))
         if out != NULL and too_large(out, open_at):
             out.n = open_at                # respond as to a retry
-            outcome = kv_slice(m.outcome.p + outcome_at, m.outcome.n - outcome_at)
-            put_results(x.head, outcome, out, at)
+            outcome = kv_slice(machine.outcome.p + outcome_at, machine.outcome.n - outcome_at)
+            put_results(executor.head, outcome, out, at)
         elif out != NULL:
             res_close(out, at, open_at, <uint8_t>code)
 
 
-cdef int execute_once(Loop *m, const Group *g, kv_buf *out) except -1 nogil:
+cdef int execute_once(MachineState *machine, const Group *group, kv_buf *out) except -1 nogil:
     """Executes a group unless its session has done so before. Returns CODE_* for the group."""
-    cdef Exec *x = &m.x
-    cdef Writer *w = &x.w
-    cdef Session *s = session_find(&x.sessions, g.session)
+    cdef Executor *executor = &machine.executor
+    cdef Writer *writer = &executor.writer
+    cdef Session *session = session_find(&executor.sessions, group.session)
     cdef kv_slice outcome
-    if s == NULL and g.flags & FLAG_CLIENT_SESSION:
+    if session == NULL and group.flags & FLAG_CLIENT_SESSION:
         # The session may have ended with its user's login. Then the client is told that instead.
-        return (grants_need(&x.grants, w.ops, w.txn, g.user, NEED_USER)
+        return (grants_need(&executor.grants, writer.ops, writer.txn, group.user, NEED_USER)
                 or CODE_OUTCOME_UNKNOWN)
-    if s == NULL:
+    if session == NULL:
         return CODE_OUTCOME_UNKNOWN
     # A gateway's session carries the requests of many users.
-    if s.flags & SESSION_CLIENT and s.user != g.user:
+    if session.flags & SESSION_CLIENT and session.user != group.user:
         return CODE_PERMISSION_DENIED
-    if (s.flags & SESSION_CLIENT) != (g.flags & FLAG_CLIENT_SESSION):
+    if (session.flags & SESSION_CLIENT) != (group.flags & FLAG_CLIENT_SESSION):
         return CODE_PERMISSION_DENIED
-    cdef int code = session_admits(s, g.sequence, g.lowest)
+    cdef int code = session_admits(session, group.sequence, group.lowest)
     if code != CODE_OK:
         return code
-    if session_outcome(s, g.sequence, &outcome):
-        return repeat(m, g, s, outcome, out)
-    execute(m, g, out)
-    s = session_find(&x.sessions, g.session)      # it may have closed or moved
-    if s != NULL:
-        session_touch(&x.sessions, s, g.lowest, x.index)
-        session_keep(&x.sessions, s, g.sequence, kv_slice(m.outcome.p, m.outcome.n), &w.hash)
+    if session_outcome(session, group.sequence, &outcome):
+        return repeat(machine, group, session, outcome, out)
+    execute(machine, group, out)
+    session = session_find(&executor.sessions, group.session)      # it may have closed or moved
+    if session != NULL:
+        session_touch(&executor.sessions, session, group.lowest, executor.index)
+        session_keep(&executor.sessions, session, group.sequence,
+                     kv_slice(machine.outcome.p, machine.outcome.n), &writer.hash)
     return CODE_OK
 
 
-cdef int apply_group(Loop *m, const Group *g) except -1 nogil:
+cdef int apply_group(MachineState *machine, const Group *group) except -1 nogil:
     cdef kv_buf *out = NULL
     cdef int code = CODE_OK
-    if m.responding and g.member == m.x.head.member_id:
-        out = out_for(m, g.incarnation)
-    if g.session:
-        code = execute_once(m, g, out)
+    if machine.responding and group.member == machine.executor.head.member_id:
+        out = outbox_for(machine, group.incarnation)
+    if group.session:
+        code = execute_once(machine, group, out)
     else:
-        execute(m, g, out)
+        execute(machine, group, out)
     if out != NULL:
         if code != CODE_OK:
-            res_refuse_group(out, g.slot, g.incarnation, g.count, <uint8_t>code)
+            res_refuse_group(out, group.slot, group.incarnation, group.count, <uint8_t>code)
         check_memory(out.err)
 
 
 # --- one entry ------------------------------------------------------------------------------------
 
-cdef int refuse_entry(Loop *m, const uint8_t *p, size_t n, int code) except -1 nogil:
+cdef int refuse_entry(MachineState *machine, const uint8_t *p, size_t n, int code) except -1 nogil:
     """Refuses a malformed batch, and notifies each sender whose group header is readable."""
     cdef const GroupHeader *group
     cdef size_t at = ENV_HEAD_BYTES
-    fold_event(&m.x.w.hash, EVENT_MALFORMED, m.x.index, 0, 0, NULL, 0)
-    while m.responding and n >= at and n - at >= ENV_GROUP_BYTES:
+    fold_event(&machine.executor.writer.hash, EVENT_MALFORMED, machine.executor.index, 0, 0,
+               NULL, 0)
+    while machine.responding and n >= at and n - at >= ENV_GROUP_BYTES:
         group = <const GroupHeader *>(p + at)
-        if group.member == m.x.head.member_id:
-            res_refuse_group(out_for(m, group.incarnation), group.slot, group.incarnation,
+        if group.member == machine.executor.head.member_id:
+            res_refuse_group(outbox_for(machine, group.incarnation), group.slot, group.incarnation,
                              group.count, <uint8_t>code)
         at += ENV_GROUP_BYTES + <uint64_t>group.size
 
 
-cdef int raise_newer(const Loop *m, uint8_t format) except -1 with gil:
-    raise NewerFormatError(f"entry {m.x.index} of the log", format, m.format)
+cdef int raise_newer(const MachineState *machine, uint8_t format) except -1 with gil:
+    raise NewerFormatError(f"entry {machine.executor.index} of the log", format, machine.format)
 
 
-cdef int apply_batch(Loop *m, const uint8_t *p, size_t n) except -1 nogil:
+cdef int apply_batch(MachineState *machine, const uint8_t *p, size_t n) except -1 nogil:
     cdef uint64_t requests
     cdef uint32_t left, groups
-    cdef Group g
-    cdef kv_rd r
-    kv_rd_init(&r, p, n)
-    if env_read_head(&r, &left) == ENV_ITEM and p[0] > m.format:
-        raise_newer(m, p[0])
+    cdef Group group
+    cdef kv_rd reader
+    kv_rd_init(&reader, p, n)
+    if env_read_head(&reader, &left) == ENV_ITEM and p[0] > machine.format:
+        raise_newer(machine, p[0])
     cdef int rc = env_check_batch(p, n, &groups, &requests)
     if rc != ENV_ITEM:
-        return refuse_entry(m, p, n, env_code(rc))
-    while env_next_group(&r, &left, &g) == ENV_ITEM:
-        apply_group(m, &g)
+        return refuse_entry(machine, p, n, env_code(rc))
+    while env_next_group(&reader, &left, &group) == ENV_ITEM:
+        apply_group(machine, &group)
 
 
-cdef int apply_configuration(Loop *m, const uint8_t *p, size_t n) except -1 with gil:
+cdef int apply_configuration(MachineState *machine, const uint8_t *p, size_t n) except -1 with gil:
     """After a recovery, skips the revisions that clients may have seen in writes that are lost."""
-    cdef Writer *w = &m.x.w
+    cdef Writer *writer = &machine.executor.writer
     if n > 1 and p[1] & codes.CHANGE_REPLACES:
-        w.revision += <int64_t>limits.REVISION_BUMP
-        w.compacted = w.revision
-        eras_add(&w.eras, w.revision, time_ms=0, compacted=w.compacted)
-        m.x.compact_dirty = True
-        m.x.budget.stored = 0
-        fold_event(&w.hash, EVENT_COMPACT, w.revision, 0, 0, NULL, 0)
-    for migration in (<object>m.migrations or {}).get(m.x.index, ()):
-        migrate(m, migration)
+        writer.revision += <int64_t>limits.REVISION_BUMP
+        writer.compacted = writer.revision
+        eras_add(&writer.eras, writer.revision, time_ms=0, compacted=writer.compacted)
+        machine.executor.compact_dirty = True
+        machine.executor.budget.stored = 0
+        fold_event(&writer.hash, EVENT_COMPACT, writer.revision, 0, 0, NULL, 0)
+    for migration in (<object>machine.migrations or {}).get(machine.executor.index, ()):
+        migrate(machine, migration)
 
 
-cdef int migrate(Loop *m, migration) except -1:
+cdef int migrate(MachineState *machine, migration) except -1:
     """Lends the open transaction to a migration, which sees all earlier entries in it."""
-    cdef WriteTxn txn = WriteTxn.__new__(WriteTxn, <Store>m.store)
-    store_state(m)
-    txn.txn = m.x.w.txn
+    cdef WriteTxn txn = WriteTxn.__new__(WriteTxn, <Store>machine.store)
+    store_state(machine)
+    txn.txn = machine.executor.writer.txn
     try:
         migration(txn)
     finally:
         txn.txn = NULL
 
 
-cdef bint entries_fit(const Loop *m, const uint8_t *p, size_t n) noexcept nogil:
+cdef bint entries_fit(const MachineState *machine, const uint8_t *p, size_t n) noexcept nogil:
     """Checks invariant 1 before anything is changed."""
-    cdef uint64_t index = m.applied_index, term = m.applied_term
+    cdef uint64_t index = machine.applied_index, term = machine.applied_term
     cdef const EntryHeader *entry
-    cdef kv_rd r
-    kv_rd_init(&r, p, n)
-    while r.p < r.end:
-        entry = <const EntryHeader *>kv_get_bytes(&r, sizeof(EntryHeader))
+    cdef kv_rd reader
+    kv_rd_init(&reader, p, n)
+    while reader.p < reader.end:
+        entry = <const EntryHeader *>kv_get_bytes(&reader, sizeof(EntryHeader))
         if entry == NULL or entry.index != index + 1 or entry.term < term:
             return False
-        if kv_get_bytes(&r, entry.size) == NULL:
+        if kv_get_bytes(&reader, entry.size) == NULL:
             return False
         index += 1
         term = entry.term
     return True
 
 
-cdef inline void sample_hash(Loop *m) noexcept nogil:
+cdef inline void sample_hash(MachineState *machine) noexcept nogil:
     """Remembers the state hash at the applied index."""
-    cdef uint64_t index = m.applied_index, n = index
+    cdef uint64_t index = machine.applied_index, n = index
     cdef HashSample *sample
     cdef int level
     for level in range(SAMPLE_LEVELS):
-        sample = &m.samples[level][n % SAMPLE_ROWS]
+        sample = &machine.samples[level][n % SAMPLE_ROWS]
         sample.index = index
-        sample.hash = m.x.w.hash
+        sample.hash = machine.executor.writer.hash
         if n % (1 << SAMPLE_SHIFT):
             return
         n >>= SAMPLE_SHIFT
@@ -376,82 +382,84 @@ cdef inline void sample_hash(Loop *m) noexcept nogil:
 
 # --- TREE_META ------------------------------------------------------------------------------------
 
-cdef int put_meta(Loop *m, const char *name, const void *p, size_t n) except -1 nogil:
+cdef int put_meta(MachineState *machine, const char *name, const void *p, size_t n) except -1 nogil:
     cdef kv_slice key = kv_slice(<const uint8_t *>name, strlen(name))
-    must(m.x.w.ops.put(m.x.w.txn, TREE_META, key, kv_slice(<const uint8_t *>p, n)))
+    must(machine.executor.writer.ops.put(machine.executor.writer.txn, TREE_META, key,
+                                         kv_slice(<const uint8_t *>p, n)))
 
 
-cdef int store_compact(Loop *m) except -1 nogil:
-    cdef Exec *x = &m.x
-    cdef uint64_t[4] row = [x.w.compacted, x.cursor_main, x.cursor_sub, x.freed]
-    if x.cursor_main == x.pass_limit:
+cdef int store_compact(MachineState *machine) except -1 nogil:
+    cdef Executor *executor = &machine.executor
+    cdef uint64_t[4] row = [executor.writer.compacted, executor.cursor_main, executor.cursor_sub,
+                            executor.freed]
+    if executor.cursor_main == executor.pass_limit:
         row[2] |= AT_LIMIT
-    x.compact_dirty = False
-    put_meta(m, "compact", row, sizeof(row))
+    executor.compact_dirty = False
+    put_meta(machine, "compact", row, sizeof(row))
 
 
-cdef int store_state(Loop *m) except -1 nogil:
+cdef int store_state(MachineState *machine) except -1 nogil:
     """Writes the state that is held in memory. Every transaction of `apply` ends with this."""
-    cdef Exec *x = &m.x
-    cdef Writer *w = &x.w
-    cdef uint64_t[2] applied = [m.applied_index, m.applied_term]
-    cdef uint64_t[2] rev = [w.revision, x.grants.epoch]
-    put_meta(m, "applied", applied, 16)
-    put_meta(m, "rev", rev, 8 if x.grants.epoch == EPOCH_FIRST else 16)
-    put_meta(m, "hash", &w.hash, 8)
-    if m.saved_stored != x.budget.stored:
-        m.saved_stored = x.budget.stored
-        put_meta(m, "stored", &m.saved_stored, 8)
-    if x.compact_dirty:
-        store_compact(m)
-    if m.members.n:
-        put_meta(m, "members", m.members.p, m.members.n)
-        m.members.n = 0
-    if x.alarms_dirty:
-        x.alarms_dirty = False
-        put_meta(m, "alarms", x.alarms.p, x.alarms.n)
-    must(eras_store(&w.eras, w.ops, w.txn))
-    counter_flush(&w.counter, w.txn)
-    sessions_flush(&x.sessions, w.ops, w.txn)
+    cdef Executor *executor = &machine.executor
+    cdef Writer *writer = &executor.writer
+    cdef uint64_t[2] applied = [machine.applied_index, machine.applied_term]
+    cdef uint64_t[2] rev = [writer.revision, executor.grants.epoch]
+    put_meta(machine, "applied", applied, 16)
+    put_meta(machine, "rev", rev, 8 if executor.grants.epoch == EPOCH_FIRST else 16)
+    put_meta(machine, "hash", &writer.hash, 8)
+    if machine.saved_stored != executor.budget.stored:
+        machine.saved_stored = executor.budget.stored
+        put_meta(machine, "stored", &machine.saved_stored, 8)
+    if executor.compact_dirty:
+        store_compact(machine)
+    if machine.members.n:
+        put_meta(machine, "members", machine.members.p, machine.members.n)
+        machine.members.n = 0
+    if executor.alarms_dirty:
+        executor.alarms_dirty = False
+        put_meta(machine, "alarms", executor.alarms.p, executor.alarms.n)
+    must(eras_store(&writer.eras, writer.ops, writer.txn))
+    counter_flush(&writer.counter, writer.txn)
+    sessions_flush(&executor.sessions, writer.ops, writer.txn)
 
 
-cdef int load_state(Loop *m) except -1:
-    cdef Exec *x = &m.x
-    cdef Writer *w = &x.w
-    cdef uint64_t[4] compact = [w.compacted, 0, 0, 0]
+cdef int load_state(MachineState *machine) except -1:
+    cdef Executor *executor = &machine.executor
+    cdef Writer *writer = &executor.writer
+    cdef uint64_t[4] compact = [writer.compacted, 0, 0, 0]
     cdef kv_slice alarms
     cdef Heads heads
-    must(read_heads(w.ops, w.txn, &heads))
-    m.applied_index = heads.applied_index
-    m.applied_term = heads.applied_term
-    w.revision = heads.revision
-    grants_set_epoch(&x.grants, heads.auth_epoch)
-    must(read_numbers(w.ops, w.txn, "hash", &w.hash, n_min=1, n_max=1))
-    must(read_numbers(w.ops, w.txn, "stored", &m.saved_stored, n_min=1, n_max=1))
-    x.budget.stored = m.saved_stored
-    must(read_numbers(w.ops, w.txn, "compact", compact, n_min=4, n_max=4))
-    w.compacted = <int64_t>compact[0]
-    x.cursor_main = compact[1]
-    x.cursor_sub = <uint32_t>compact[2]
-    x.pass_limit = compact[1] if compact[2] & AT_LIMIT else 0
-    x.freed = compact[3]
-    if exists(w.ops.get(w.txn, TREE_META, slice_of(b"alarms"), &alarms)):
+    must(read_heads(writer.ops, writer.txn, &heads))
+    machine.applied_index = heads.applied_index
+    machine.applied_term = heads.applied_term
+    writer.revision = heads.revision
+    grants_set_epoch(&executor.grants, heads.auth_epoch)
+    must(read_numbers(writer.ops, writer.txn, "hash", &writer.hash, n_min=1, n_max=1))
+    must(read_numbers(writer.ops, writer.txn, "stored", &machine.saved_stored, n_min=1, n_max=1))
+    executor.budget.stored = machine.saved_stored
+    must(read_numbers(writer.ops, writer.txn, "compact", compact, n_min=4, n_max=4))
+    writer.compacted = <int64_t>compact[0]
+    executor.cursor_main = compact[1]
+    executor.cursor_sub = <uint32_t>compact[2]
+    executor.pass_limit = compact[1] if compact[2] & AT_LIMIT else 0
+    executor.freed = compact[3]
+    if exists(writer.ops.get(writer.txn, TREE_META, slice_of(b"alarms"), &alarms)):
         if alarms.n % sizeof(Alarm):
             raise_for(REC_CORRUPT)
-        kv_put_bytes(&x.alarms, alarms.p, alarms.n)
-        check_memory(x.alarms.err)
-        alarms_changed(x)
-    must(eras_load(&w.eras, w.ops, w.txn))
-    sessions_load(&x.sessions, w.ops, w.txn)
+        kv_put_bytes(&executor.alarms, alarms.p, alarms.n)
+        check_memory(executor.alarms.err)
+        alarms_changed(executor)
+    must(eras_load(&writer.eras, writer.ops, writer.txn))
+    sessions_load(&executor.sessions, writer.ops, writer.txn)
 
 
-cdef int check_cluster(Loop *m, uint64_t cluster_id) except -1:
+cdef int check_cluster(MachineState *machine, uint64_t cluster_id) except -1:
     """Checks the stored cluster id, or commits it if the store is new."""
-    cdef Writer *w = &m.x.w
+    cdef Writer *writer = &machine.executor.writer
     cdef kv_slice value
-    if not exists(w.ops.get(w.txn, TREE_META, slice_of(b"cluster"), &value)):
-        put_meta(m, "cluster", &cluster_id, 8)
-        return must(commit(m))
+    if not exists(writer.ops.get(writer.txn, TREE_META, slice_of(b"cluster"), &value)):
+        put_meta(machine, "cluster", &cluster_id, 8)
+        return must(commit(machine))
     if value.n != 8:
         raise_for(REC_CORRUPT)
     cdef uint64_t stored = kv_load_u64(value.p)
@@ -461,59 +469,59 @@ cdef int check_cluster(Loop *m, uint64_t cluster_id) except -1:
 
 # --- transactions of the store --------------------------------------------------------------------
 
-cdef int start(Loop *m) except -1 nogil:
-    cdef Writer *w = &m.x.w
-    m.started_ns = meter_now_ns()
-    w.puts = w.put_bytes = w.deletes = 0
-    must(w.ops.begin_write(w.ops.env, &w.txn))
+cdef int start(MachineState *machine) except -1 nogil:
+    cdef Writer *writer = &machine.executor.writer
+    machine.started_ns = meter_now_ns()
+    writer.puts = writer.put_bytes = writer.deletes = 0
+    must(writer.ops.begin_write(writer.ops.env, &writer.txn))
 
 
-cdef int commit(Loop *m) noexcept nogil:
-    cdef Writer *w = &m.x.w
-    cdef int rc = w.ops.commit(w.txn)
-    w.txn = NULL
+cdef int commit(MachineState *machine) noexcept nogil:
+    cdef Writer *writer = &machine.executor.writer
+    cdef int rc = writer.ops.commit(writer.txn)
+    writer.txn = NULL
     return rc
 
 
-cdef void abort(Loop *m) noexcept nogil:
+cdef void abort(MachineState *machine) noexcept nogil:
     """Aborts the transaction if it is still open. This also closes its cursors."""
-    cdef Writer *w = &m.x.w
-    if w.txn != NULL:
-        w.ops.abort(w.txn)
-        w.txn = NULL
+    cdef Writer *writer = &machine.executor.writer
+    if writer.txn != NULL:
+        writer.ops.abort(writer.txn)
+        writer.txn = NULL
 
 
-cdef int apply_entries(Loop *m, const uint8_t *p, size_t n) except -1 nogil:
+cdef int apply_entries(MachineState *machine, const uint8_t *p, size_t n) except -1 nogil:
     """Applies entries in one transaction, and updates the metrics."""
-    cdef Exec *x = &m.x
-    cdef Writer *w = &x.w
+    cdef Executor *executor = &machine.executor
+    cdef Writer *writer = &executor.writer
     cdef const uint8_t *end = p + n
     cdef const EntryHeader *entry
-    reset_outs(m)
-    kv_buf_trim(&x.leases, OUT_KEEP)
-    start(m)
+    reset_outboxes(machine)
+    kv_buf_trim(&executor.leases, OUT_KEEP)
+    start(machine)
     while p < end:
         entry = <const EntryHeader *>p
         p += sizeof(EntryHeader)
-        x.index = entry.index
-        x.head.raft_term = entry.term
+        executor.index = entry.index
+        executor.head.raft_term = entry.term
         if entry.type == ENTRY_NORMAL and entry.size:
-            apply_batch(m, p, entry.size)
+            apply_batch(machine, p, entry.size)
         elif entry.type == ENTRY_CONFIGURATION:
-            apply_configuration(m, p, entry.size)
-        m.applied_index = x.index
-        m.applied_term = x.head.raft_term
-        sample_hash(m)
+            apply_configuration(machine, p, entry.size)
+        machine.applied_index = executor.index
+        machine.applied_term = executor.head.raft_term
+        sample_hash(machine)
         p += entry.size
-    store_state(m)
-    must(commit(m))
-    if m.responding:
-        PUTS.add(w.puts)
-        PUT_BYTES.add(w.put_bytes)
-        DELETES.add(w.deletes)
-        REVISION.set(w.revision)
-        COMPACT_REVISION.set(max(w.compacted, 0))
-        meter_applied(meter_now_ns() - m.started_ns)
+    store_state(machine)
+    must(commit(machine))
+    if machine.responding:
+        PUTS.add(writer.puts)
+        PUT_BYTES.add(writer.put_bytes)
+        DELETES.add(writer.deletes)
+        REVISION.set(writer.revision)
+        COMPACT_REVISION.set(max(writer.compacted, 0))
+        meter_applied(meter_now_ns() - machine.started_ns)
 
 
 cdef class Machine:
@@ -523,36 +531,37 @@ cdef class Machine:
                   unsigned long long cluster_id, *, session_limits=SESSION_LIMITS,
                   unsigned char format=FORMAT, uint64_t work_max=limits.REQUEST_WORK_MAX,
                   int64_t block_max=limits.BLOCK_ENTRIES_MAX):
-        cdef Loop *m = &self.loop
+        cdef MachineState *machine = &self.state
         self.store = store
         self.audited = []
-        m.audited = <void *>self.audited
-        m.store = <void *>store
-        exec_init(&m.x, &store.ops)
-        m.x.sessions.limits = SessionLimits(
+        machine.audited = <void *>self.audited
+        machine.store = <void *>store
+        exec_init(&machine.executor, &store.ops)
+        machine.executor.sessions.limits = SessionLimits(
             session_limits[0], session_limits[1], session_limits[2], session_limits[3],
             session_limits[4])
-        m.x.head = RespHeader(cluster_id=cluster_id, member_id=member_id, revision=0, raft_term=0)
-        m.format = format
-        m.x.budget.work_max = work_max
-        m.x.w.counter.block_max = block_max
+        machine.executor.head = RespHeader(cluster_id=cluster_id, member_id=member_id, revision=0,
+                                           raft_term=0)
+        machine.format = format
+        machine.executor.budget.work_max = work_max
+        machine.executor.writer.counter.block_max = block_max
         try:
-            start(m)
-            load_state(m)
-            check_cluster(m, cluster_id)
+            start(machine)
+            load_state(machine)
+            check_cluster(machine, cluster_id)
         except DiskError as error:
             self.fail(error, "opening the state")
         finally:
-            abort(m)
+            abort(machine)
 
     def __dealloc__(self):
         cdef size_t i
-        for i in range(self.loop.outs_cap):
-            kv_buf_free(&self.loop.outs[i].buf)
-        free(self.loop.outs)
-        kv_buf_free(&self.loop.outcome)
+        for i in range(self.state.outbox_capacity):
+            kv_buf_free(&self.state.outboxes[i].buf)
+        free(self.state.outboxes)
+        kv_buf_free(&self.state.outcome)
         kv_buf_free(&self.window.due)
-        exec_free(&self.loop.x)
+        exec_free(&self.state.executor)
 
     cdef int check(self) except -1:
         if self.dead:
@@ -581,29 +590,29 @@ cdef class Machine:
         Errors: AssertionError for a gap, with nothing applied. After CorruptionError, DiskError,
         MemoryError or NewerFormatError the machine is dead.
         """
-        cdef Loop *m = &self.loop
+        cdef MachineState *machine = &self.state
         cdef size_t i, n = entries.shape[0]
         self.check()
         del self.audited[:]
         if n == 0:
             return []
-        if not entries_fit(m, &entries[0], n):
-            raise AssertionError(f"entries don't continue applied index {m.applied_index}")
-        m.responding = respond
-        m.migrations = <void *>migrations
+        if not entries_fit(machine, &entries[0], n):
+            raise AssertionError(f"entries don't continue applied index {machine.applied_index}")
+        machine.responding = respond
+        machine.migrations = <void *>migrations
         if members is not None:
-            m.members = slice_of(members)
+            machine.members = slice_of(members)
         try:
             with nogil:
-                apply_entries(m, &entries[0], n)
+                apply_entries(machine, &entries[0], n)
         except BaseException as error:
-            abort(m)
+            abort(machine)
             meter_forget()
-            self.fail(error, f"applying entry {m.x.index}")
-        cdef const Outbox *outs = m.outs
+            self.fail(error, f"applying entry {machine.executor.index}")
+        cdef const Outbox *outboxes = machine.outboxes
         return [
-            (outs[i].incarnation, (<char *>outs[i].buf.p)[:outs[i].buf.n])
-            for i in range(m.outs_n) if outs[i].buf.n
+            (outboxes[i].incarnation, (<char *>outboxes[i].buf.p)[:outboxes[i].buf.n])
+            for i in range(machine.outbox_count) if outboxes[i].buf.n
         ]
 
     # --- freeing and status
@@ -613,44 +622,45 @@ cdef class Machine:
 
         `lowest_reading` is the lowest revision that is still being read on this node, or None.
         """
-        cdef Loop *m = &self.loop
+        cdef MachineState *machine = &self.state
         cdef int64_t deleted = 0
         self.check()
         self.paid_bytes = 0
-        if m.x.w.compacted <= 0:
+        if machine.executor.writer.compacted <= 0:
             return False
-        cdef uint64_t limit = m.x.w.compacted
+        cdef uint64_t limit = machine.executor.writer.compacted
         if lowest_reading is not None and lowest_reading < limit:
             limit = lowest_reading
-        if not freeing_pending(&m.x, &self.window, limit):
+        if not freeing_pending(&machine.executor, &self.window, limit):
             return False
         try:
             with nogil:
-                start(m)
-                deleted = free_slice(&m.x, &self.window, limit, budget or 1, &self.paid_bytes)
-                store_compact(m)
-                must(commit(m))
+                start(machine)
+                deleted = free_slice(&machine.executor, &self.window, limit, budget
+                                     or 1, &self.paid_bytes)
+                store_compact(machine)
+                must(commit(machine))
         except BaseException as error:
-            abort(m)
-            self.fail(error, f"freeing at revision {m.x.cursor_main}")
-        cdef bint more = freeing_pending(&m.x, &self.window, limit)
-        meter_freed(m.started_ns, deleted, more)
+            abort(machine)
+            self.fail(error, f"freeing at revision {machine.executor.cursor_main}")
+        cdef bint more = freeing_pending(&machine.executor, &self.window, limit)
+        meter_freed(machine.started_ns, deleted, more)
         return more
 
     @property
     def lease_events(self):
         """The LeaseEvents (leases.pxd) of the last call of `apply`."""
-        return self.loop.x.leases.p[:self.loop.x.leases.n]
+        return self.state.executor.leases.p[:self.state.executor.leases.n]
 
     def state_hashes(self):
         """Returns {index: state hash after that entry} for the remembered indexes."""
-        cdef const Loop *m = &self.loop
+        cdef const MachineState *machine = &self.state
         cdef int level, row
-        out = {m.applied_index: m.x.w.hash} if m.applied_index else {}
+        out = {machine.applied_index: machine.executor.writer.hash} if machine.applied_index else {}
         for level in range(SAMPLE_LEVELS):
             for row in range(SAMPLE_ROWS):
-                if m.samples[level][row].index:
-                    out[m.samples[level][row].index] = m.samples[level][row].hash
+                if machine.samples[level][row].index:
+                    out[machine.samples[level][row].index] = machine.samples[level][row].hash
         return out
 
     cdef snapshot(self, str doing):
@@ -672,70 +682,70 @@ cdef class Machine:
 
     @property
     def applied_index(self):
-        return self.loop.applied_index
+        return self.state.applied_index
 
     @property
     def applied_term(self):
-        return self.loop.applied_term
+        return self.state.applied_term
 
     @property
     def revision(self):
-        return self.loop.x.w.revision
+        return self.state.executor.writer.revision
 
     @property
     def compact_revision(self):
         """-1 before the first compaction."""
-        return self.loop.x.w.compacted
+        return self.state.executor.writer.compacted
 
     @property
     def freed_revision(self):
         """Reads below this revision may miss records."""
-        return self.loop.x.freed
+        return self.state.executor.freed
 
     @property
     def stored_bytes(self):
         """The logical bytes put since the last compaction."""
-        return self.loop.x.budget.stored
+        return self.state.executor.budget.stored
 
     @property
     def written_bytes(self):
         """The size of the records that the last transaction wrote, counted like paid_bytes."""
-        cdef const Writer *w = &self.loop.x.w
-        return RECORD_BYTES * (w.puts + w.deletes) + w.put_bytes
+        cdef const Writer *writer = &self.state.executor.writer
+        return RECORD_BYTES * (writer.puts + writer.deletes) + writer.put_bytes
 
     @property
     def last_work(self):
         """The units that the last request was charged (mvcc/budget)."""
-        return self.loop.x.budget.work
+        return self.state.executor.budget.work
 
     @property
     def state_hash(self):
-        return self.loop.x.w.hash
+        return self.state.executor.writer.hash
 
     @property
     def session_count(self):
-        return sessions_count(&self.loop.x.sessions)
+        return sessions_count(&self.state.executor.sessions)
 
     @property
     def outcome_bytes(self):
         """The size of the outcomes in the sessions of clients."""
-        return self.loop.x.sessions.clients.size
+        return self.state.executor.sessions.clients.size
 
     @property
     def alarms(self):
         """(alarm, member) pairs, sorted."""
-        cdef const Alarm *list = <const Alarm *>self.loop.x.alarms.p
-        return [(list[i].alarm, list[i].member)
-                for i in range(self.loop.x.alarms.n // sizeof(Alarm))]
+        cdef const Alarm *alarms = <const Alarm *>self.state.executor.alarms.p
+        return [(alarms[i].alarm, alarms[i].member)
+                for i in range(self.state.executor.alarms.n // sizeof(Alarm))]
 
     @property
     def quarantined(self):
         """The members with a CORRUPT alarm that affects only them."""
-        cdef const Alarm *list = <const Alarm *>self.loop.x.alarms.p
-        return [list[i].member for i in range(self.loop.x.alarms.n // sizeof(Alarm))
-                if list[i].alarm == ALARM_CORRUPT and list[i].flags & ALARM_ONE_MEMBER]
+        cdef const Alarm *alarms = <const Alarm *>self.state.executor.alarms.p
+        return [alarms[i].member for i in range(self.state.executor.alarms.n // sizeof(Alarm))
+                if alarms[i].alarm == ALARM_CORRUPT and alarms[i].flags & ALARM_ONE_MEMBER]
 
     @property
     def repeated_groups(self):
         """The number of groups that this machine answered from their stored outcome."""
-        return self.loop.repeated
+        return self.state.repeated

@@ -33,66 +33,66 @@ cdef inline bint is_batch(uint64_t kind) noexcept nogil:
 
 # --- validation -----------------------------------------------------------------------------------
 
-cdef bint skip_txn(kv_rd *r, int depth, bint *changed) noexcept nogil:
+cdef bint skip_txn(kv_rd *reader, int depth, bint *changed) noexcept nogil:
     """Skips a transaction and sets *changed if it wrote. Returns False if it is malformed."""
     cdef uint64_t _i, n, kind
     if depth > TXN_DEPTH_BOUND:
         return False
-    kv_get_varint(r)                # succeeded
-    n = kv_get_varint(r)
+    kv_get_varint(reader)                # succeeded
+    n = kv_get_varint(reader)
     for _i in range(n):
-        kind = kv_get_varint(r)
-        if r.bad:
+        kind = kv_get_varint(reader)
+        if reader.bad:
             return False
         if kind == KIND_PUT:
             changed[0] = True
         elif kind == KIND_DELETE_RANGE:
-            if kv_get_varint(r):
+            if kv_get_varint(reader):
                 changed[0] = True
-        elif kind != KIND_TXN or not skip_txn(r, depth + 1, changed):
+        elif kind != KIND_TXN or not skip_txn(reader, depth + 1, changed):
             return False
-    return not r.bad
+    return not reader.bad
 
 
-cdef bint skip_request(kv_rd *r) noexcept nogil:
-    cdef uint64_t code = kv_get_varint(r)
-    cdef uint64_t kind = kv_get_varint(r)
+cdef bint skip_request(kv_rd *reader) noexcept nogil:
+    cdef uint64_t code = kv_get_varint(reader)
+    cdef uint64_t kind = kv_get_varint(reader)
     cdef bint partial = kind & 1
     cdef bint changed = False
     cdef uint64_t _i, n
     kind >>= 1
-    kv_get_varint(r)                # revision
+    kv_get_varint(reader)                # revision
     if code == CODE_OK and partial and kind == KIND_TXN:
-        kv_get_varint(r)            # succeeded
-    if r.bad:
+        kv_get_varint(reader)            # succeeded
+    if reader.bad:
         return False
     if code != CODE_OK or partial:
         return True
     if kind in (KIND_DELETE_RANGE, KIND_END_SESSIONS):
-        kv_get_varint(r)            # how many were deleted or ended
+        kv_get_varint(reader)            # how many were deleted or ended
     elif kind == KIND_LEASE_GRANT:
-        kv_get_varint(r)            # id
-        kv_get_varint(r)            # TTL
+        kv_get_varint(reader)            # id
+        kv_get_varint(reader)            # TTL
     elif kind == KIND_TXN:
-        return skip_txn(r, 0, &changed)
+        return skip_txn(reader, 0, &changed)
     elif is_batch(kind):
-        kv_get_varint(r)            # first revision
-        kv_get_varint(r)            # applied
-        n = kv_get_varint(r)
+        kv_get_varint(reader)            # first revision
+        kv_get_varint(reader)            # applied
+        n = kv_get_varint(reader)
         for _i in range(n):
-            kv_get_varint(r)        # the index of a refused item
-            kv_get_varint(r)        # its code
-            if r.bad:
+            kv_get_varint(reader)        # the index of a refused item
+            kv_get_varint(reader)        # its code
+            if reader.bad:
                 return False
-    return not r.bad
+    return not reader.bad
 
 
 cdef int64_t outcome_requests(kv_slice outcome) noexcept nogil:
     cdef int64_t n = 0
-    cdef kv_rd r
-    kv_rd_init(&r, outcome.p, outcome.n)
-    while kv_rd_left(&r):
-        if not skip_request(&r):
+    cdef kv_rd reader
+    kv_rd_init(&reader, outcome.p, outcome.n)
+    while kv_rd_left(&reader):
+        if not skip_request(&reader):
             return -1
         n += 1
     return n
@@ -100,16 +100,16 @@ cdef int64_t outcome_requests(kv_slice outcome) noexcept nogil:
 
 # --- responses ------------------------------------------------------------------------------------
 
-cdef void put_txn(kv_rd *r, const RespHeader *h, int64_t *seen, int64_t last,
+cdef void put_txn(kv_rd *reader, const RespHeader *header, int64_t *seen, int64_t last,
                   kv_buf *out) noexcept nogil:
     """Appends a TxnResponse. Operations report *seen, which becomes `last` at the first write."""
     cdef RespHeader inner
     cdef size_t open_at
     cdef int op
-    txn_begin(out, h, kv_get_varint(r) != 0)
-    cdef uint64_t _i, kind, deleted, n = kv_get_varint(r)
+    txn_begin(out, header, kv_get_varint(reader) != 0)
+    cdef uint64_t _i, kind, deleted, n = kv_get_varint(reader)
     for _i in range(n):
-        kind = kv_get_varint(r)
+        kind = kv_get_varint(reader)
         if kind == KIND_PUT:
             op = OP_PUT
         elif kind == KIND_TXN:
@@ -119,9 +119,9 @@ cdef void put_txn(kv_rd *r, const RespHeader *h, int64_t *seen, int64_t last,
         inner = RespHeader(0, 0, 0, 0)
         open_at = op_open(out, op)
         if op == OP_TXN:
-            put_txn(r, &inner, seen, last, out)
+            put_txn(reader, &inner, seen, last, out)
         else:
-            deleted = kv_get_varint(r) if op == OP_DELETE_RANGE else 0
+            deleted = kv_get_varint(reader) if op == OP_DELETE_RANGE else 0
             if op == OP_PUT or deleted:
                 seen[0] = last
             inner.revision = seen[0]
@@ -129,53 +129,55 @@ cdef void put_txn(kv_rd *r, const RespHeader *h, int64_t *seen, int64_t last,
         op_close(out, op, open_at)
 
 
-cdef void put_batch(kv_rd *r, const RespHeader *h, kv_buf *out) noexcept nogil:
-    cdef int64_t first = <int64_t>kv_get_varint(r)
-    cdef uint64_t applied = kv_get_varint(r)
-    cdef uint64_t _i, index, n = kv_get_varint(r)
-    put_header(out, h)
+cdef void put_batch(kv_rd *reader, const RespHeader *header, kv_buf *out) noexcept nogil:
+    cdef int64_t first = <int64_t>kv_get_varint(reader)
+    cdef uint64_t applied = kv_get_varint(reader)
+    cdef uint64_t _i, index, n = kv_get_varint(reader)
+    put_header(out, header)
     for _i in range(n):
-        index = kv_get_varint(r)
-        batch_refuse(out, <uint32_t>index, <uint32_t>kv_get_varint(r))
-    batch_finish(out, first, h.revision if first else 0, applied)
+        index = kv_get_varint(reader)
+        batch_refuse(out, <uint32_t>index, <uint32_t>kv_get_varint(reader))
+    batch_finish(out, first, header.revision if first else 0, applied)
 
 
-cdef void put_response(kv_rd *r, uint64_t kind, const RespHeader *h, kv_buf *out) noexcept nogil:
+cdef void put_response(kv_rd *reader, uint64_t kind, const RespHeader *header,
+                       kv_buf *out) noexcept nogil:
     cdef int64_t seen, id
     cdef bint changed = False
-    cdef kv_rd ahead = r[0]
+    cdef kv_rd ahead = reader[0]
     if kind == KIND_TXN:
         skip_txn(&ahead, 0, &changed)
-        seen = h.revision - 1 if changed else h.revision
-        put_txn(r, h, &seen, h.revision, out)
+        seen = header.revision - 1 if changed else header.revision
+        put_txn(reader, header, &seen, header.revision, out)
     elif kind in (KIND_DELETE_RANGE, KIND_END_SESSIONS):    # their responses have the same fields
-        put_delete_response(out, h, <int64_t>kv_get_varint(r), NULL, 0)
+        put_delete_response(out, header, <int64_t>kv_get_varint(reader), NULL, 0)
     elif is_batch(kind):
-        put_batch(r, h, out)
+        put_batch(reader, header, out)
     else:
-        put_header(out, h)
+        put_header(out, header)
         if kind == KIND_LEASE_GRANT:
-            id = <int64_t>kv_get_varint(r)
-            put_lease_response(out, id, <int64_t>kv_get_varint(r))
+            id = <int64_t>kv_get_varint(reader)
+            put_lease_response(out, id, <int64_t>kv_get_varint(reader))
 
 
-cdef void put_results(RespHeader h, kv_slice outcome, kv_buf *out, size_t group_at) noexcept nogil:
+cdef void put_results(RespHeader header, kv_slice outcome, kv_buf *out,
+                      size_t group_at) noexcept nogil:
     cdef uint64_t code, kind
     cdef bint partial, succeeded
     cdef size_t open_at
-    cdef kv_rd r
-    kv_rd_init(&r, outcome.p, outcome.n)
-    while kv_rd_left(&r):
-        code = kv_get_varint(&r)
-        kind = kv_get_varint(&r)
+    cdef kv_rd reader
+    kv_rd_init(&reader, outcome.p, outcome.n)
+    while kv_rd_left(&reader):
+        code = kv_get_varint(&reader)
+        kind = kv_get_varint(&reader)
         partial = kind & 1
         kind >>= 1
-        h.revision = <int64_t>kv_get_varint(&r)
+        header.revision = <int64_t>kv_get_varint(&reader)
         open_at = res_open(out, group_at, <uint8_t>kind)
         if code == CODE_OK and partial:
             code = CODE_APPLIED
-            succeeded = kind == KIND_TXN and kv_get_varint(&r) != 0
-            txn_begin(out, &h, succeeded)      # for other kinds: only the header
+            succeeded = kind == KIND_TXN and kv_get_varint(&reader) != 0
+            txn_begin(out, &header, succeeded)      # for other kinds: only the header
         elif code == CODE_OK:
-            put_response(&r, kind, &h, out)
+            put_response(&reader, kind, &header, out)
         res_close(out, group_at, open_at, <uint8_t>code)

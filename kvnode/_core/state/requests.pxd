@@ -27,8 +27,8 @@ ctypedef struct Alarm:            # as stored, TREE_META "alarms"
     uint32_t flags
 
 # The state that requests act on. It points into itself, so it must not be copied.
-ctypedef struct Exec:
-    Writer w
+ctypedef struct Executor:
+    Writer writer
     Budget budget
     TxnRun txn
     Sessions sessions
@@ -51,12 +51,12 @@ ctypedef struct Exec:
     uint64_t freed                # freeing: reads below this revision may miss records
     uint64_t pass_limit           # freeing: the revision at which the current pass ends
 
-cdef void exec_init(Exec *x, const kv_store *ops) noexcept nogil
-cdef void exec_free(Exec *x) noexcept nogil
+cdef void exec_init(Executor *executor, const kv_store *ops) noexcept nogil
+cdef void exec_free(Executor *executor) noexcept nogil
 # Sets no_space and corrupt from executor.alarms.
-cdef void alarms_changed(Exec *x) noexcept nogil
+cdef void alarms_changed(Executor *executor) noexcept nogil
 
 # Executes one request, appends its outcome to `outcome`, and returns CODE_*. For CODE_OK it appends
 # the response to `out`, unless that is NULL. An `internal` request needs no permission.
-cdef int exec_request(Exec *x, const Request *q, uint32_t user, bint internal, kv_buf *out,
-                      kv_buf *outcome) except -1 nogil
+cdef int exec_request(Executor *executor, const Request *request, uint32_t user, bint internal,
+                      kv_buf *out, kv_buf *outcome) except -1 nogil

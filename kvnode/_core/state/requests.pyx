@@ -84,248 +84,262 @@ cdef enum:
 cdef int64_t TXN_OPS_UNBOUNDED = <int64_t>1 << 40
 
 
-cdef void exec_init(Exec *x, const kv_store *ops) noexcept nogil:
-    memset(x, 0, sizeof(Exec))
-    writer_init(&x.w, ops)
-    grants_init(&x.grants)
-    grants_set_epoch(&x.grants, EPOCH_FIRST)
-    x.txn.w = &x.w
-    x.txn.budget = &x.budget
+cdef void exec_init(Executor *executor, const kv_store *ops) noexcept nogil:
+    memset(executor, 0, sizeof(Executor))
+    writer_init(&executor.writer, ops)
+    grants_init(&executor.grants)
+    grants_set_epoch(&executor.grants, EPOCH_FIRST)
+    executor.txn.writer = &executor.writer
+    executor.txn.budget = &executor.budget
 
 
-cdef void exec_free(Exec *x) noexcept nogil:
-    writer_free(&x.w)
-    grants_free(&x.grants)
-    sessions_free(&x.sessions)
-    kv_arena_free(&x.arena)
-    kv_buf_free(&x.tail)
-    kv_buf_free(&x.txn.path)
-    kv_buf_free(&x.txn.deletes)
-    kv_buf_free(&x.refused)
-    kv_buf_free(&x.leases)
-    kv_buf_free(&x.alarms)
+cdef void exec_free(Executor *executor) noexcept nogil:
+    writer_free(&executor.writer)
+    grants_free(&executor.grants)
+    sessions_free(&executor.sessions)
+    kv_arena_free(&executor.arena)
+    kv_buf_free(&executor.tail)
+    kv_buf_free(&executor.txn.path)
+    kv_buf_free(&executor.txn.deletes)
+    kv_buf_free(&executor.refused)
+    kv_buf_free(&executor.leases)
+    kv_buf_free(&executor.alarms)
 
 
-cdef inline const RespHeader *header(Exec *x) noexcept nogil:
-    x.head.revision = writer_seen(&x.w)
-    return &x.head
+cdef inline const RespHeader *header(Executor *executor) noexcept nogil:
+    executor.head.revision = writer_seen(&executor.writer)
+    return &executor.head
 
 
-cdef inline int alarm_code(const Exec *x, bint writes) noexcept nogil:
-    if x.corrupt:
+cdef inline int alarm_code(const Executor *executor, bint writes) noexcept nogil:
+    if executor.corrupt:
         return CODE_CORRUPT
-    return CODE_NO_SPACE if writes and x.no_space else CODE_OK
+    return CODE_NO_SPACE if writes and executor.no_space else CODE_OK
 
 
 # --- keys -----------------------------------------------------------------------------------------
 
-cdef int do_put(Exec *x, kv_slice body, kv_buf *out) except -1 nogil:
-    cdef PutReq r
+cdef int do_put(Executor *executor, kv_slice body, kv_buf *out) except -1 nogil:
+    cdef PutReq request
     cdef uint64_t stored = 0
-    cdef int code = (decode_put(body.p, body.n, &r) or check_put(&r) or alarm_code(x, True)
-                     or admit_put(&x.w, &x.budget, &r, &stored) or charge_space(&x.budget, stored))
+    cdef int code = (decode_put(body.p, body.n, &request)
+                     or check_put(&request) or alarm_code(executor, writes=True)
+                     or admit_put(&executor.writer, &executor.budget, &request, &stored)
+                     or charge_space(&executor.budget, stored))
     if code == CODE_OK:
-        write_put(&x.w, &r, &x.head, out)
-        x.partial = r.prev_kv
+        write_put(&executor.writer, &request, &executor.head, out)
+        executor.partial = request.prev_kv
     return code
 
 
-cdef int do_delete(Exec *x, kv_slice body, kv_buf *out) except -1 nogil:
+cdef int do_delete(Executor *executor, kv_slice body, kv_buf *out) except -1 nogil:
     cdef int64_t deleted
-    cdef DeleteReq r
-    cdef int code = (decode_delete_range(body.p, body.n, &r) or check_delete_range(&r)
-                     or alarm_code(x, False))
+    cdef DeleteReq request
+    cdef int code = (decode_delete_range(body.p, body.n, &request) or check_delete_range(&request)
+                     or alarm_code(executor, writes=False))
     if code == CODE_OK:
-        deleted = write_delete(&x.w, &r, &x.head, out)
-        kv_put_varint(&x.tail, deleted)
-        x.partial = r.prev_kv and deleted > 0
+        deleted = write_delete(&executor.writer, &request, &executor.head, out)
+        kv_put_varint(&executor.tail, deleted)
+        executor.partial = request.prev_kv and deleted > 0
     return code
 
 
-cdef int do_range(Exec *x, kv_slice body, kv_buf *out) except -1 nogil:
+cdef int do_range(Executor *executor, kv_slice body, kv_buf *out) except -1 nogil:
     """A Range in the log reads the state at its own position in the log."""
-    cdef RangeReq r
-    cdef int code = decode_range(body.p, body.n, &r) or check_range(&r) or alarm_code(x, False)
+    cdef RangeReq request
+    cdef int code = (decode_range(body.p, body.n, &request) or check_range(&request)
+                     or alarm_code(executor, writes=False))
     if code != CODE_OK:
         return code
-    if r.time_ms:
+    if request.time_ms:
         return CODE_TIME_NOT_ALLOWED
-    if r.revision > x.w.revision:
+    if request.revision > executor.writer.revision:
         return CODE_FUTURE_REV
-    if 0 < r.revision < x.w.compacted:
+    if 0 < request.revision < executor.writer.compacted:
         return CODE_COMPACTED
-    read_range(&x.w, &r, &x.head, out)
-    x.partial = True
+    read_range(&executor.writer, &request, &executor.head, out)
+    executor.partial = True
     return CODE_OK
 
 
-cdef int do_txn(Exec *x, kv_slice body, kv_buf *out) except -1 nogil:
-    cdef TxnReq r
-    cdef int code = (decode_txn(body.p, body.n, &r, &x.arena)
-                     or check_txn(&r, TXN_OPS_UNBOUNDED, &x.arena))
-    check_memory(x.arena.err)
-    code = code or alarm_code(x, writes=x.no_space and txn_has_put(&r))
-    code = code or txn_run(&x.txn, &r, out, &x.tail)
+cdef int do_txn(Executor *executor, kv_slice body, kv_buf *out) except -1 nogil:
+    cdef TxnReq request
+    cdef int code = (decode_txn(body.p, body.n, &request, &executor.arena)
+                     or check_txn(&request, TXN_OPS_UNBOUNDED, &executor.arena))
+    check_memory(executor.arena.err)
+    code = code or alarm_code(executor, writes=executor.no_space and txn_has_put(&request))
+    code = code or txn_run(&executor.txn, &request, out, &executor.tail)
     if code == CODE_OK and out != NULL:
-        insert_header(out, x.txn.out_at, header(x))
-    x.partial = x.txn.partial
+        insert_header(out, executor.txn.out_at, header(executor))
+    executor.partial = executor.txn.partial
     return code
 
 
-cdef int do_compact(Exec *x, kv_slice body) except -1 nogil:
-    cdef CompactReq r
-    cdef int code = decode_compact(body.p, body.n, &r) or alarm_code(x, False)
+cdef int do_compact(Executor *executor, kv_slice body) except -1 nogil:
+    cdef CompactReq request
+    cdef int code = decode_compact(body.p, body.n, &request) or alarm_code(executor, writes=False)
     if code != CODE_OK:
         return code
-    if r.revision <= x.w.compacted:
+    if request.revision <= executor.writer.compacted:
         return CODE_COMPACTED
-    if r.revision > x.w.revision:
+    if request.revision > executor.writer.revision:
         return CODE_FUTURE_REV
-    x.w.compacted = r.revision
-    x.compact_dirty = True
-    x.budget.stored = 0
-    fold_event(&x.w.hash, EVENT_COMPACT, r.revision, 0, 0, NULL, 0)
+    executor.writer.compacted = request.revision
+    executor.compact_dirty = True
+    executor.budget.stored = 0
+    fold_event(&executor.writer.hash, EVENT_COMPACT, request.revision, 0, 0, NULL, 0)
     return CODE_OK
 
 
 # --- batches --------------------------------------------------------------------------------------
 
-cdef void put_batch_outcome(Exec *x, int64_t before, uint64_t applied,
+cdef void put_batch_outcome(Executor *executor, int64_t before, uint64_t applied,
                             uint64_t refused) noexcept nogil:
-    cdef int64_t first_revision = before + 1 if writer_seen(&x.w) > before else 0
-    kv_put_varint(&x.tail, first_revision)
-    kv_put_varint(&x.tail, applied)
-    kv_put_varint(&x.tail, refused)
+    cdef int64_t first_revision = before + 1 if writer_seen(&executor.writer) > before else 0
+    kv_put_varint(&executor.tail, first_revision)
+    kv_put_varint(&executor.tail, applied)
+    kv_put_varint(&executor.tail, refused)
 
 
-cdef int do_publish(Exec *x, kv_slice body) except -1 nogil:
-    cdef Publication p
-    cdef int code = decode_publication(body, &p) or check_publication(&p, &x.arena)
-    check_memory(x.arena.err)
-    if x.no_space:
-        p.message.n = 0         # deletes still work, but their message is not stored
-    code = code or alarm_code(x, writes=p.puts.count != 0) or publish(&x.w, &x.budget, &p)
+cdef int do_publish(Executor *executor, kv_slice body) except -1 nogil:
+    cdef Publication publication
+    cdef int code = (decode_publication(body, &publication)
+                     or check_publication(&publication, &executor.arena))
+    check_memory(executor.arena.err)
+    if executor.no_space:
+        publication.message.n = 0         # deletes still work, but their message is not stored
+    code = (code or alarm_code(executor, writes=publication.puts.count != 0)
+            or publish(&executor.writer, &executor.budget, &publication))
     if code == CODE_OK:
-        put_batch_outcome(x, x.w.revision, p.puts.count + p.deletes.count, refused=0)
+        put_batch_outcome(executor, executor.writer.revision,
+                          publication.puts.count + publication.deletes.count, refused=0)
     return code
 
 
-cdef int do_item(Exec *x, int kind, kv_slice item) except -1 nogil:
+cdef int do_item(Executor *executor, int kind, kv_slice item) except -1 nogil:
     """Executes one item of a batch. Only its code is reported."""
-    cdef int code = do_put(x, item, NULL) if kind == KIND_PUT_BATCH else do_txn(x, item, NULL)
-    writer_end(&x.w)
-    reset_request(x)
+    cdef int code = (do_put(executor, item, NULL) if kind == KIND_PUT_BATCH
+                     else do_txn(executor, item, NULL))
+    writer_end(&executor.writer)
+    reset_request(executor)
     return code
 
 
-cdef int do_batch(Exec *x, int kind, kv_slice body) except -1 nogil:
+cdef int do_batch(Executor *executor, int kind, kv_slice body) except -1 nogil:
     """The items are independent, but share one budget."""
-    x.budget.shared = True
-    cdef int64_t before = x.w.revision
+    executor.budget.shared = True
+    cdef int64_t before = executor.writer.revision
     cdef uint64_t count = 0, refused = 0
     cdef kv_slice item
     cdef BatchIter it
     cdef Shape shape = Shape(0, 0, 0, 0)
     cdef int code = inspect_request(
-        kind, body.p, body.n, TXN_OPS_UNBOUNDED, body.n, &x.arena, &shape)
-    x.budget.writeless = kind == KIND_TXN_BATCH and shape.writes == 0
-    check_memory(x.arena.err)
-    code = code or alarm_code(x, writes=kind != KIND_TXN_BATCH)
+        kind, body.p, body.n, TXN_OPS_UNBOUNDED, body.n, &executor.arena, &shape)
+    executor.budget.writeless = kind == KIND_TXN_BATCH and shape.writes == 0
+    check_memory(executor.arena.err)
+    code = code or alarm_code(executor, writes=kind != KIND_TXN_BATCH)
     if code != CODE_OK:
         return code
     batch_iter(&it, body.p, body.n)
     while next_in_batch(&it, &item) == 1:
-        code = CODE_TOO_MUCH_WORK if exhausted(&x.budget) else do_item(x, kind, item)
+        code = CODE_TOO_MUCH_WORK if exhausted(&executor.budget) else do_item(executor, kind, item)
         if code != CODE_OK:
-            kv_put_varint(&x.refused, count)
-            kv_put_varint(&x.refused, code)
+            kv_put_varint(&executor.refused, count)
+            kv_put_varint(&executor.refused, code)
             refused += 1
         count += 1
-    check_memory(x.refused.err)
-    put_batch_outcome(x, before, count - refused, refused)
-    kv_put_bytes(&x.tail, x.refused.p, x.refused.n)
-    kv_buf_trim(&x.refused, SCRATCH_KEEP)
+    check_memory(executor.refused.err)
+    put_batch_outcome(executor, before, count - refused, refused)
+    kv_put_bytes(&executor.tail, executor.refused.p, executor.refused.n)
+    kv_buf_trim(&executor.refused, SCRATCH_KEEP)
     return CODE_OK
 
 
 # --- alarms ---------------------------------------------------------------------------------------
 
-cdef void alarms_changed(Exec *x) noexcept nogil:
-    cdef const Alarm *list = <const Alarm *>x.alarms.p
+cdef void alarms_changed(Executor *executor) noexcept nogil:
+    cdef const Alarm *alarms = <const Alarm *>executor.alarms.p
     cdef size_t i
-    x.no_space = False
-    x.corrupt = False
-    for i in range(x.alarms.n // sizeof(Alarm)):
-        if list[i].alarm == ALARM_NOSPACE:
-            x.no_space = True
-        elif list[i].alarm == ALARM_CORRUPT and not list[i].flags & ALARM_ONE_MEMBER:
-            x.corrupt = True
+    executor.no_space = False
+    executor.corrupt = False
+    for i in range(executor.alarms.n // sizeof(Alarm)):
+        if alarms[i].alarm == ALARM_NOSPACE:
+            executor.no_space = True
+        elif alarms[i].alarm == ALARM_CORRUPT and not alarms[i].flags & ALARM_ONE_MEMBER:
+            executor.corrupt = True
 
 
-cdef void report_alarm(Exec *x, uint64_t member, int32_t alarm, kv_buf *out) noexcept nogil:
-    x.partial = True
+cdef void report_alarm(Executor *executor, uint64_t member, int32_t alarm,
+                       kv_buf *out) noexcept nogil:
+    executor.partial = True
     if out != NULL:
         alarm_add(out, member, alarm)
 
 
-cdef int change_alarm(Exec *x, const AlarmReq *r, uint32_t flags, kv_buf *out) except -1 nogil:
-    cdef Alarm *list = <Alarm *>x.alarms.p
-    cdef Alarm new = Alarm(r.member_id, r.alarm, flags)
-    cdef size_t i = 0, n = x.alarms.n // sizeof(Alarm)
-    while i < n and (list[i].alarm < r.alarm
-                     or (list[i].alarm == r.alarm and list[i].member < r.member_id)):
+cdef int change_alarm(Executor *executor, const AlarmReq *request, uint32_t flags,
+                      kv_buf *out) except -1 nogil:
+    cdef Alarm *alarms = <Alarm *>executor.alarms.p
+    cdef Alarm new = Alarm(request.member_id, request.alarm, flags)
+    cdef size_t i = 0, n = executor.alarms.n // sizeof(Alarm)
+    while i < n and (alarms[i].alarm < request.alarm or (alarms[i].alarm == request.alarm
+                                                         and alarms[i].member < request.member_id)):
         i += 1
-    cdef bint active = i < n and list[i].alarm == r.alarm and list[i].member == r.member_id
-    if r.action == ACTION_DEACTIVATE:
+    cdef bint active = (i < n and alarms[i].alarm == request.alarm
+                        and alarms[i].member == request.member_id)
+    if request.action == ACTION_DEACTIVATE:
         # A client may have raised NOSPACE since the quota decided to clear its own.
-        if not active or (r.alarm == ALARM_NOSPACE and flags and not list[i].flags):
+        if not active or (request.alarm == ALARM_NOSPACE and flags and not alarms[i].flags):
             return CODE_OK
-        splice(&x.alarms, i * sizeof(Alarm), sizeof(Alarm), 0)
-        fold_event(&x.w.hash, EVENT_ALARM_CLEAR, r.member_id, r.alarm, 0, NULL, 0)
-    elif r.alarm == ALARM_NONE:
+        splice(&executor.alarms, i * sizeof(Alarm), sizeof(Alarm), 0)
+        fold_event(&executor.writer.hash, EVENT_ALARM_CLEAR, request.member_id, request.alarm, 0,
+                   NULL, 0)
+    elif request.alarm == ALARM_NONE:
         return CODE_OK
     elif not active:
         if n >= ALARMS_MAX:
             return CODE_TOO_MANY_REQUESTS
-        memcpy(splice(&x.alarms, i * sizeof(Alarm), 0, sizeof(Alarm)), &new, sizeof(Alarm))
-        fold_event(&x.w.hash, EVENT_ALARM_SET, r.member_id, r.alarm, flags, NULL, 0)
-    elif list[i].flags and not flags:       # a client takes over a member's automatic alarm
-        list[i].flags = 0
-        fold_event(&x.w.hash, EVENT_ALARM_SET, r.member_id, r.alarm, 0, NULL, 0)
-    x.alarms_dirty = True
-    alarms_changed(x)
-    report_alarm(x, r.member_id, r.alarm, out)
+        memcpy(splice(&executor.alarms, i * sizeof(Alarm), 0, sizeof(Alarm)), &new, sizeof(Alarm))
+        fold_event(&executor.writer.hash, EVENT_ALARM_SET, request.member_id, request.alarm, flags,
+                   NULL, 0)
+    elif alarms[i].flags and not flags:       # a client takes over a member's automatic alarm
+        alarms[i].flags = 0
+        fold_event(&executor.writer.hash, EVENT_ALARM_SET, request.member_id, request.alarm, 0,
+                   NULL, 0)
+    executor.alarms_dirty = True
+    alarms_changed(executor)
+    report_alarm(executor, request.member_id, request.alarm, out)
     return CODE_OK
 
 
-cdef int do_alarm(Exec *x, kv_slice body, uint32_t flags, kv_buf *out) except -1 nogil:
+cdef int do_alarm(Executor *executor, kv_slice body, uint32_t flags, kv_buf *out) except -1 nogil:
     """Lists, raises or clears alarms. A raised alarm gets `flags`."""
-    cdef const Alarm *list = <const Alarm *>x.alarms.p
+    cdef const Alarm *alarms = <const Alarm *>executor.alarms.p
     cdef size_t i
-    cdef AlarmReq r
-    cdef int code = decode_alarm(body.p, body.n, &r)
+    cdef AlarmReq request
+    cdef int code = decode_alarm(body.p, body.n, &request)
     if code != CODE_OK:
         return code
-    if r.action not in (ACTION_GET, ACTION_ACTIVATE, ACTION_DEACTIVATE):
+    if request.action not in (ACTION_GET, ACTION_ACTIVATE, ACTION_DEACTIVATE):
         return CODE_MALFORMED
     if out != NULL:
-        put_header(out, header(x))
-    if r.action != ACTION_GET:
-        return change_alarm(x, &r, flags, out)
-    for i in range(x.alarms.n // sizeof(Alarm)):
-        if r.alarm == ALARM_NONE or r.alarm == list[i].alarm:
-            report_alarm(x, list[i].member, list[i].alarm, out)
+        put_header(out, header(executor))
+    if request.action != ACTION_GET:
+        return change_alarm(executor, &request, flags, out)
+    for i in range(executor.alarms.n // sizeof(Alarm)):
+        if request.alarm == ALARM_NONE or request.alarm == alarms[i].alarm:
+            report_alarm(executor, alarms[i].member, alarms[i].alarm, out)
     return CODE_OK
 
 
 # --- sessions, leases, users ----------------------------------------------------------------------
 
-cdef int do_session(Exec *x, int kind, uint32_t user, kv_slice body) except -1 nogil:
-    cdef SessionReq r
-    cdef int code = decode_session(body.p, body.n, &r)
+cdef int do_session(Executor *executor, int kind, uint32_t user, kv_slice body) except -1 nogil:
+    cdef SessionReq request
+    cdef int code = decode_session(body.p, body.n, &request)
     if kind == KIND_SESSION_OPEN:
-        return code or session_open(&x.sessions, r.session, user, r.gateway, x.index, &x.w.hash)
-    return code or session_close(&x.sessions, r.session, user, &x.w.hash)
+        return code or session_open(&executor.sessions, request.session, user, request.gateway,
+                                    executor.index, &executor.writer.hash)
+    return code or session_close(&executor.sessions, request.session, user, &executor.writer.hash)
 
 
 cdef bint is_chosen(void *chosen, uint32_t user) except -1 nogil:
@@ -333,137 +347,143 @@ cdef bint is_chosen(void *chosen, uint32_t user) except -1 nogil:
 
 
 cdef bint is_gone(void *executor, uint32_t user) except -1 nogil:
-    cdef Writer *writer = &(<Exec *>executor).w
+    cdef Writer *writer = &(<Executor *>executor).writer
     return user != USER_NOBODY and not user_exists(writer.ops, writer.txn, user)
 
 
-cdef int do_end_sessions(Exec *x, kv_slice body) except -1 nogil:
+cdef int do_end_sessions(Executor *executor, kv_slice body) except -1 nogil:
     """Alarms do not block this request, because it frees space."""
-    cdef Fields f = fields_of(body.p, body.n)
+    cdef Fields fields = fields_of(body.p, body.n)
     cdef kv_slice name = kv_slice(NULL, 0)
     cdef bint everyone = False
-    while next_field(&f):
-        read_bytes(&f, 1, &name)
-        read_bool(&f, 2, &everyone)
-    if decode_status(&f) or (everyone and name.n):
+    while next_field(&fields):
+        read_bytes(&fields, 1, &name)
+        read_bool(&fields, 2, &everyone)
+    if decode_status(&fields) or (everyone and name.n):
         return CODE_MALFORMED
-    cdef uint32_t user = user_number(x.w.ops, x.w.txn, name)
+    cdef uint32_t user = user_number(executor.writer.ops, executor.writer.txn, name)
     if user == USER_NOBODY and not everyone:
         return CODE_USER_NOT_FOUND
-    kv_put_varint(
-        &x.tail, sessions_end(&x.sessions, is_chosen, NULL if everyone else &user, &x.w.hash))
+    kv_put_varint(&executor.tail, sessions_end(&executor.sessions, is_chosen,
+                                               NULL if everyone else &user, &executor.writer.hash))
     return CODE_OK
 
 
-cdef int do_lease_grant(Exec *x, kv_slice body) except -1 nogil:
-    cdef LeaseReq r
-    cdef int code = decode_lease_grant(body.p, body.n, &r) or alarm_code(x, True)
+cdef int do_lease_grant(Executor *executor, kv_slice body) except -1 nogil:
+    cdef LeaseReq request
+    cdef int code = (decode_lease_grant(body.p, body.n, &request)
+                     or alarm_code(executor, writes=True))
     if code != CODE_OK:
         return code
-    r.ttl = max(r.ttl, 1)
-    kv_put_varint(&x.tail, r.id)
-    kv_put_varint(&x.tail, r.ttl)
-    return lease_grant(&x.w, x.index, r.id, r.ttl, &x.leases)
+    request.ttl = max(request.ttl, 1)
+    kv_put_varint(&executor.tail, request.id)
+    kv_put_varint(&executor.tail, request.ttl)
+    return lease_grant(&executor.writer, executor.index, request.id, request.ttl, &executor.leases)
 
 
-cdef int do_lease_revoke(Exec *x, kv_slice body) except -1 nogil:
-    cdef LeaseReq r
-    cdef int code = decode_lease(body.p, body.n, &r) or alarm_code(x, False)
-    return code or lease_revoke(&x.w, x.index, r.id, &x.leases)
+cdef int do_lease_revoke(Executor *executor, kv_slice body) except -1 nogil:
+    cdef LeaseReq request
+    cdef int code = decode_lease(body.p, body.n, &request) or alarm_code(executor, writes=False)
+    return code or lease_revoke(&executor.writer, executor.index, request.id, &executor.leases)
 
 
-cdef int do_lease_checkpoint(Exec *x, kv_slice body) except -1 nogil:
+cdef int do_lease_checkpoint(Executor *executor, kv_slice body) except -1 nogil:
     """Alarms do not block a checkpoint, because it only overwrites existing records."""
     cdef int code = check_lease_request(KIND_LEASE_CHECKPOINT, body.p, body.n)
-    return code or lease_checkpoint(&x.w, x.index, body, &x.leases)
+    return code or lease_checkpoint(&executor.writer, executor.index, body, &executor.leases)
 
 
-cdef int do_auth(Exec *x, int kind, kv_slice body) except -1 nogil:
+cdef int do_auth(Executor *executor, int kind, kv_slice body) except -1 nogil:
     """Alarms do not block these requests, because an administrator may need them then."""
-    cdef uint64_t epoch = x.grants.epoch
+    cdef uint64_t epoch = executor.grants.epoch
     cdef int code = CODE_OK
-    must(auth_execute(x.w.ops, x.w.txn, kind, body, x.index, &epoch, &code))
+    must(auth_execute(executor.writer.ops, executor.writer.txn, kind, body, executor.index, &epoch,
+                      &code))
     if code == CODE_OK:
-        grants_set_epoch(&x.grants, epoch)
-        fold_event(&x.w.hash, EVENT_AUTH, kind, epoch, 0, body.p, body.n)
+        grants_set_epoch(&executor.grants, epoch)
+        fold_event(&executor.writer.hash, EVENT_AUTH, kind, epoch, 0, body.p, body.n)
         if kind in (KIND_USER_DELETE, KIND_USER_CHANGE_PASSWORD, KIND_AUTH_DISABLE):
             # These retire user numbers, and nobody can resume the sessions of those.
-            sessions_end(&x.sessions, is_gone, x, &x.w.hash)
+            sessions_end(&executor.sessions, is_gone, executor, &executor.writer.hash)
     return code
 
 
 # --- one request ----------------------------------------------------------------------------------
 
-cdef int dispatch(Exec *x, int kind, kv_slice body, uint32_t user, kv_buf *out) except -1 nogil:
+cdef int dispatch(Executor *executor, int kind, kv_slice body, uint32_t user,
+                  kv_buf *out) except -1 nogil:
     cdef int code = CODE_UNKNOWN_KIND
     cdef kv_rd tail
     if kind == KIND_PUT:
-        return do_put(x, body, out)
+        return do_put(executor, body, out)
     if kind == KIND_TXN:
-        return do_txn(x, body, out)
+        return do_txn(executor, body, out)
     if kind == KIND_DELETE_RANGE:
-        return do_delete(x, body, out)
+        return do_delete(executor, body, out)
     if kind == KIND_RANGE:
-        return do_range(x, body, out)
+        return do_range(executor, body, out)
     if kind in (KIND_ALARM, KIND_QUARANTINE):
-        return do_alarm(x, body, ALARM_ONE_MEMBER if kind == KIND_QUARANTINE else 0, out)
+        return do_alarm(executor, body, ALARM_ONE_MEMBER if kind == KIND_QUARANTINE else 0, out)
 
     # For the other kinds, the response is built from the outcome.
     if kind in (KIND_PUT_BATCH, KIND_TXN_BATCH):
-        code = do_batch(x, kind, body)
+        code = do_batch(executor, kind, body)
     elif kind == KIND_PUBLISH:
-        code = do_publish(x, body)
+        code = do_publish(executor, body)
     elif kind == KIND_COMPACT:
-        code = do_compact(x, body)
+        code = do_compact(executor, body)
     elif kind in (KIND_SESSION_OPEN, KIND_SESSION_CLOSE):
-        code = do_session(x, kind, user, body)
+        code = do_session(executor, kind, user, body)
     elif kind == KIND_END_SESSIONS:
-        code = do_end_sessions(x, body)
+        code = do_end_sessions(executor, body)
     elif kind == KIND_LEASE_GRANT:
-        code = do_lease_grant(x, body)
+        code = do_lease_grant(executor, body)
     elif kind == KIND_LEASE_REVOKE:
-        code = do_lease_revoke(x, body)
+        code = do_lease_revoke(executor, body)
     elif kind == KIND_LEASE_CHECKPOINT:
-        code = do_lease_checkpoint(x, body)
+        code = do_lease_checkpoint(executor, body)
     elif KIND_AUTH_ENABLE <= kind <= KIND_ROLE_REVOKE_PERMISSION or kind == KIND_TOKENS:
-        code = do_auth(x, kind, body)
-    if code == CODE_OK and out != NULL and not x.tail.err:
-        kv_rd_init(&tail, x.tail.p, x.tail.n)
-        put_response(&tail, kind, header(x), out)
+        code = do_auth(executor, kind, body)
+    if code == CODE_OK and out != NULL and not executor.tail.err:
+        kv_rd_init(&tail, executor.tail.p, executor.tail.n)
+        put_response(&tail, kind, header(executor), out)
     return code
 
 
-cdef inline void reset_request(Exec *x) noexcept nogil:
+cdef inline void reset_request(Executor *executor) noexcept nogil:
     """Clears the scratch state for the next request."""
-    x.partial = False
-    kv_arena_reset(&x.arena)
-    kv_buf_trim(&x.tail, SCRATCH_KEEP)
-    kv_buf_trim(&x.w.value, SCRATCH_KEEP)
+    executor.partial = False
+    kv_arena_reset(&executor.arena)
+    kv_buf_trim(&executor.tail, SCRATCH_KEEP)
+    kv_buf_trim(&executor.writer.value, SCRATCH_KEEP)
 
 
-cdef int exec_request(Exec *x, const Request *q, uint32_t user, bint internal, kv_buf *out,
-                      kv_buf *outcome) except -1 nogil:
+cdef int exec_request(Executor *executor, const Request *request, uint32_t user, bint internal,
+                      kv_buf *out, kv_buf *outcome) except -1 nogil:
     cdef size_t at = out.n if out != NULL else 0
     cdef int code = CODE_OK
-    reset_work(&x.budget)
-    x.w.signature = Signature(
-        x.clock_ms, user if grants_on(&x.grants) else 0, q.author, kv_slice(NULL, 0))
-    if x.no_space:
-        must(replace_new_author(x.w.ops, x.w.txn, &x.w.signature.author))
-    if grants_on(&x.grants) and not internal:
-        code = grants_request(&x.grants, x.w.ops, x.w.txn, user, q.kind, q.body)
-    code = code or dispatch(x, q.kind, q.body, user, out)
-    writer_end(&x.w)
-    cdef bint partial = code == CODE_OK and (x.partial or x.tail.n > OUTCOME_BYTES_MAX)
+    reset_work(&executor.budget)
+    executor.writer.signature = Signature(executor.clock_ms, user if grants_on(&executor.grants)
+                                          else 0, request.author, kv_slice(NULL, 0))
+    if executor.no_space:
+        must(replace_new_author(executor.writer.ops, executor.writer.txn,
+                                &executor.writer.signature.author))
+    if grants_on(&executor.grants) and not internal:
+        code = grants_request(&executor.grants, executor.writer.ops, executor.writer.txn, user,
+                              request.kind, request.body)
+    code = code or dispatch(executor, request.kind, request.body, user, out)
+    writer_end(&executor.writer)
+    cdef bint partial = code == CODE_OK and (executor.partial
+                                             or executor.tail.n > OUTCOME_BYTES_MAX)
     kv_put_varint(outcome, code)
-    kv_put_varint(outcome, (<uint64_t>q.kind << 1) | partial)
-    kv_put_varint(outcome, x.w.revision)
+    kv_put_varint(outcome, (<uint64_t>request.kind << 1) | partial)
+    kv_put_varint(outcome, executor.writer.revision)
     if code == CODE_OK and not partial:
-        kv_put_bytes(outcome, x.tail.p, x.tail.n)
-    elif partial and q.kind == KIND_TXN:
-        kv_put_bytes(outcome, x.tail.p, 1)      # only `succeeded`
+        kv_put_bytes(outcome, executor.tail.p, executor.tail.n)
+    elif partial and request.kind == KIND_TXN:
+        kv_put_bytes(outcome, executor.tail.p, 1)      # only `succeeded`
     if code != CODE_OK and out != NULL:
         out.n = at
-    check_memory(x.tail.err or outcome.err or (out != NULL and out.err != 0))
-    reset_request(x)
+    check_memory(executor.tail.err or outcome.err or (out != NULL and out.err != 0))
+    reset_request(executor)
     return code

@@ -50,7 +50,7 @@ cdef inline size_t sessions_count(const Sessions *all) noexcept nogil:
     return all.table.n // sizeof(Session)
 
 # Replaces `old` bytes at offset `at` by `new` bytes, and returns where the caller must write them.
-cdef uint8_t *splice(kv_buf *b, size_t at, size_t old, size_t new) except NULL nogil
+cdef uint8_t *splice(kv_buf *buf, size_t at, size_t old, size_t new) except NULL nogil
 
 cdef void sessions_free(Sessions *all) noexcept nogil
 cdef int sessions_load(Sessions *all, const kv_store *ops, void *txn) except -1 nogil
@@ -69,12 +69,13 @@ cdef int64_t sessions_end(Sessions *all, UserFilter selects, void *context,
                           uint64_t *state_hash) except -1 nogil
 
 # Returns CODE_OK inside the window, CODE_OUTCOME_UNKNOWN below it, CODE_WINDOW_EXCEEDED above it.
-cdef int session_admits(const Session *s, uint64_t sequence, uint64_t lowest) noexcept nogil
+cdef int session_admits(const Session *session, uint64_t sequence, uint64_t lowest) noexcept nogil
 # Looks up the outcome of `sequence`. It is valid until the next session_keep or flush.
-cdef bint session_outcome(Session *s, uint64_t sequence, kv_slice *outcome) noexcept nogil
+cdef bint session_outcome(Session *session, uint64_t sequence, kv_slice *outcome) noexcept nogil
 # Records a use of the session and drops the outcomes below `lowest`.
-cdef int session_touch(Sessions *all, Session *s, uint64_t lowest, uint64_t index) except -1 nogil
+cdef int session_touch(Sessions *all, Session *session, uint64_t lowest,
+                       uint64_t index) except -1 nogil
 # Stores a copy of the outcome, and evicts what exceeds the limits, which may end any session. Call
 # session_touch first.
-cdef int session_keep(Sessions *all, Session *s, uint64_t sequence, kv_slice outcome,
+cdef int session_keep(Sessions *all, Session *session, uint64_t sequence, kv_slice outcome,
                       uint64_t *state_hash) except -1 nogil

@@ -61,11 +61,11 @@ cdef enum:
 cdef uint64_t GATEWAYS = <uint64_t>1 << 32      # an owner, above all users
 
 
-cdef uint8_t *splice(kv_buf *b, size_t at, size_t old, size_t new) except NULL nogil:
-    check_memory(not kv_buf_need(b, new))
-    memmove(b.p + at + new, b.p + at + old, b.n - at - old)
-    b.n = b.n - old + new
-    return b.p + at
+cdef uint8_t *splice(kv_buf *buf, size_t at, size_t old, size_t new) except NULL nogil:
+    check_memory(not kv_buf_need(buf, new))
+    memmove(buf.p + at + new, buf.p + at + old, buf.n - at - old)
+    buf.n = buf.n - old + new
+    return buf.p + at
 
 
 # --- the table ------------------------------------------------------------------------------------
@@ -112,23 +112,23 @@ cdef Session *session_find(const Sessions *all, uint64_t id) noexcept nogil:
     return <Session *>find_row(&all.table, sizeof(Session), id)
 
 
-cdef inline void mark_dirty(Sessions *all, Session *s) noexcept nogil:
-    if not s.dirty:
-        s.dirty = True
-        kv_put_u64(&all.dirty, s.id)
+cdef inline void mark_dirty(Sessions *all, Session *session) noexcept nogil:
+    if not session.dirty:
+        session.dirty = True
+        kv_put_u64(&all.dirty, session.id)
 
 
-cdef int release(Sessions *all, Session *s, int event, uint64_t *state_hash) except -1 nogil:
+cdef int release(Sessions *all, Session *session, int event, uint64_t *state_hash) except -1 nogil:
     """Ends a session. The caller removes its row."""
-    fold_event(state_hash, event, s.id, 0, 0, NULL, 0)
-    account(all, s, sessions=-1, size=-held(s))
-    mark_dirty(all, s)
-    kv_buf_free(&s.outcomes)
+    fold_event(state_hash, event, session.id, 0, 0, NULL, 0)
+    account(all, session, sessions=-1, size=-held(session))
+    mark_dirty(all, session)
+    kv_buf_free(&session.outcomes)
 
 
-cdef int remove(Sessions *all, Session *s, int event, uint64_t *state_hash) except -1 nogil:
-    release(all, s, event, state_hash)
-    splice(&all.table, <uint8_t *>s - all.table.p, sizeof(Session), 0)
+cdef int remove(Sessions *all, Session *session, int event, uint64_t *state_hash) except -1 nogil:
+    release(all, session, event, state_hash)
+    splice(&all.table, <uint8_t *>session - all.table.p, sizeof(Session), 0)
 
 
 # --- usage and limits -----------------------------------------------------------------------------
@@ -137,8 +137,8 @@ cdef inline uint64_t owner_of(uint32_t user, uint8_t flags) noexcept nogil:
     return user if flags & SESSION_CLIENT else GATEWAYS
 
 
-cdef inline int64_t held(const Session *s) noexcept nogil:
-    return s.outcomes.n - s.start
+cdef inline int64_t held(const Session *session) noexcept nogil:
+    return session.outcomes.n - session.start
 
 
 cdef inline Usage usage_of(const Sessions *all, uint64_t owner) noexcept nogil:
@@ -146,9 +146,9 @@ cdef inline Usage usage_of(const Sessions *all, uint64_t owner) noexcept nogil:
     return found[0] if found != NULL else Usage(owner, 0, 0)
 
 
-cdef int account(Sessions *all, const Session *s, int sessions, int64_t size) except -1 nogil:
+cdef int account(Sessions *all, const Session *session, int sessions, int64_t size) except -1 nogil:
     """Adds to the usage of the session's owner."""
-    cdef uint64_t owner = owner_of(s.user, s.flags)
+    cdef uint64_t owner = owner_of(session.user, session.flags)
     cdef Usage *usage = <Usage *>find_row(&all.owners, sizeof(Usage), owner)
     if usage == NULL:
         usage = <Usage *>add_row(&all.owners, sizeof(Usage), owner)
@@ -177,13 +177,13 @@ cdef uint64_t largest_user(const Sessions *all, bint by_size) noexcept nogil:
 
 cdef Session *least_recent(const Sessions *all, uint64_t owner, bint with_outcomes) noexcept nogil:
     cdef Session *oldest = NULL
-    cdef Session *s
+    cdef Session *session
     cdef size_t i
     for i in range(sessions_count(all)):
-        s = nth(all, i)
-        if (owner_of(s.user, s.flags) == owner and (s.count or not with_outcomes)
-                and (oldest == NULL or s.last_index < oldest.last_index)):
-            oldest = s
+        session = nth(all, i)
+        if (owner_of(session.user, session.flags) == owner and (session.count or not with_outcomes)
+                and (oldest == NULL or session.last_index < oldest.last_index)):
+            oldest = session
     return oldest
 
 
@@ -192,31 +192,31 @@ cdef int make_room(Sessions *all, uint64_t owner, uint64_t *state_hash) except -
     if usage_of(all, owner).sessions < all.limits.sessions_per_user:
         if owner == GATEWAYS or all.clients.sessions < all.limits.sessions:
             return 0
-        owner = largest_user(all, False)
-    remove(all, least_recent(all, owner, False), EVENT_EVICT, state_hash)
+        owner = largest_user(all, by_size=False)
+    remove(all, least_recent(all, owner, with_outcomes=False), EVENT_EVICT, state_hash)
 
 
-cdef int evict_outcomes(Sessions *all, Session *s, uint64_t last,
+cdef int evict_outcomes(Sessions *all, Session *session, uint64_t last,
                         uint64_t *state_hash) except -1 nogil:
     """Drops the outcomes up to the sequence `last`."""
     if last == UINT64_MAX:                  # `lowest` can't rise above it
-        return remove(all, s, EVENT_EVICT, state_hash)
-    raise_lowest(all, s, last + 1)
-    fold_event(state_hash, EVENT_EVICT, s.id, s.lowest, 0, NULL, 0)
+        return remove(all, session, EVENT_EVICT, state_hash)
+    raise_lowest(all, session, last + 1)
+    fold_event(state_hash, EVENT_EVICT, session.id, session.lowest, 0, NULL, 0)
 
 
-cdef int enforce_limits(Sessions *all, Session *s, uint64_t *state_hash) except -1 nogil:
-    """Evicts outcomes after `s` has grown."""
-    cdef uint64_t id = s.id, owner = owner_of(s.user, s.flags)
-    while s != NULL and owner != GATEWAYS and held(s) > all.limits.bytes_per_session:
-        evict_outcomes(all, s, kv_load_u64(s.outcomes.p + s.start), state_hash)
-        s = session_find(all, id)
+cdef int enforce_limits(Sessions *all, Session *session, uint64_t *state_hash) except -1 nogil:
+    """Evicts outcomes after `session` has grown."""
+    cdef uint64_t id = session.id, owner = owner_of(session.user, session.flags)
+    while session != NULL and owner != GATEWAYS and held(session) > all.limits.bytes_per_session:
+        evict_outcomes(all, session, kv_load_u64(session.outcomes.p + session.start), state_hash)
+        session = session_find(all, id)
     while usage_of(all, owner).size > all.limits.bytes_per_user:
-        s = least_recent(all, owner, True)
-        evict_outcomes(all, s, s.highest, state_hash)
+        session = least_recent(all, owner, with_outcomes=True)
+        evict_outcomes(all, session, session.highest, state_hash)
     while all.clients.size > all.limits.bytes:
-        s = least_recent(all, largest_user(all, True), True)
-        evict_outcomes(all, s, s.highest, state_hash)
+        session = least_recent(all, largest_user(all, by_size=True), with_outcomes=True)
+        evict_outcomes(all, session, session.highest, state_hash)
 
 
 # --- open and close -------------------------------------------------------------------------------
@@ -224,43 +224,45 @@ cdef int enforce_limits(Sessions *all, Session *s, uint64_t *state_hash) except 
 cdef int session_open(Sessions *all, uint64_t id, uint32_t user, bint gateway, uint64_t index,
                       uint64_t *state_hash) except -1 nogil:
     cdef uint8_t flags = 0 if gateway else SESSION_CLIENT
-    cdef Session *s = session_find(all, id)
+    cdef Session *session = session_find(all, id)
     if id == 0:
         return CODE_MALFORMED
-    if s != NULL:
-        return CODE_OK if s.user == user and s.flags == flags else CODE_PERMISSION_DENIED
+    if session != NULL:
+        return (CODE_OK if session.user == user and session.flags == flags
+                else CODE_PERMISSION_DENIED)
     make_room(all, owner_of(user, flags), state_hash)
-    s = <Session *>add_row(&all.table, sizeof(Session), id)
-    s.user = user
-    s.flags = flags
-    account(all, s, sessions=1, size=0)
-    session_touch(all, s, lowest=1, index=index)
+    session = <Session *>add_row(&all.table, sizeof(Session), id)
+    session.user = user
+    session.flags = flags
+    account(all, session, sessions=1, size=0)
+    session_touch(all, session, lowest=1, index=index)
     fold_event(state_hash, EVENT_OPEN, id, user, gateway, NULL, 0)
     return CODE_OK
 
 
 cdef int session_close(Sessions *all, uint64_t id, uint32_t user,
                        uint64_t *state_hash) except -1 nogil:
-    cdef Session *s = session_find(all, id)
-    if s != NULL:
-        if s.user != user:
+    cdef Session *session = session_find(all, id)
+    if session != NULL:
+        if session.user != user:
             return CODE_PERMISSION_DENIED
-        remove(all, s, EVENT_CLOSE, state_hash)
+        remove(all, session, EVENT_CLOSE, state_hash)
     return CODE_OK
 
 
 cdef int64_t sessions_end(Sessions *all, UserFilter selects, void *context,
                           uint64_t *state_hash) except -1 nogil:
     cdef size_t i, kept = 0, before = sessions_count(all)
-    cdef Session *s
+    cdef Session *session
     for i in range(before):
-        s = nth(all, i)
-        if s.flags & SESSION_CLIENT and selects(context, s.user):
-            release(all, s, EVENT_CLOSE, state_hash)
+        session = nth(all, i)
+        if session.flags & SESSION_CLIENT and selects(context, session.user):
+            release(all, session, EVENT_CLOSE, state_hash)
             continue
         if kept < i:
-            nth(all, kept)[0] = s[0]
-            memset(s, 0, sizeof(Session))   # after an error, its outcomes must be freed only once
+            nth(all, kept)[0] = session[0]
+            # After an error, its outcomes must be freed only once.
+            memset(session, 0, sizeof(Session))
         kept += 1
     all.table.n = kept * sizeof(Session)
     return before - kept
@@ -268,157 +270,162 @@ cdef int64_t sessions_end(Sessions *all, UserFilter selects, void *context,
 
 # --- the window -----------------------------------------------------------------------------------
 
-cdef int session_admits(const Session *s, uint64_t sequence, uint64_t lowest) noexcept nogil:
-    lowest = max(lowest, s.lowest)
+cdef int session_admits(const Session *session, uint64_t sequence, uint64_t lowest) noexcept nogil:
+    lowest = max(lowest, session.lowest)
     if sequence < lowest:
         return CODE_OUTCOME_UNKNOWN
     return CODE_OK if sequence - lowest < SESSION_WINDOW else CODE_WINDOW_EXCEEDED
 
 
-cdef inline size_t item_size(const Session *s, size_t at) noexcept nogil:
-    return ITEM_HEAD_BYTES + <size_t>kv_load_u32(s.outcomes.p + at + 8)
+cdef inline size_t item_size(const Session *session, size_t at) noexcept nogil:
+    return ITEM_HEAD_BYTES + <size_t>kv_load_u32(session.outcomes.p + at + 8)
 
 
-cdef bint find_item(Session *s, uint64_t sequence, size_t *at) noexcept nogil:
+cdef bint find_item(Session *session, uint64_t sequence, size_t *at) noexcept nogil:
     """Sets *at to the offset where the outcome of `sequence` is (True) or belongs (False)."""
-    if sequence > s.highest:
-        at[0] = s.outcomes.n
+    if sequence > session.highest:
+        at[0] = session.outcomes.n
         return False
-    at[0] = s.start
-    if s.start < s.hint < s.outcomes.n and kv_load_u64(s.outcomes.p + s.hint) <= sequence:
-        at[0] = s.hint
-    while at[0] < s.outcomes.n and kv_load_u64(s.outcomes.p + at[0]) < sequence:
-        at[0] += item_size(s, at[0])
-    s.hint = at[0]
-    return at[0] < s.outcomes.n and kv_load_u64(s.outcomes.p + at[0]) == sequence
+    at[0] = session.start
+    if (session.start < session.hint < session.outcomes.n
+            and kv_load_u64(session.outcomes.p + session.hint) <= sequence):
+        at[0] = session.hint
+    while at[0] < session.outcomes.n and kv_load_u64(session.outcomes.p + at[0]) < sequence:
+        at[0] += item_size(session, at[0])
+    session.hint = at[0]
+    return at[0] < session.outcomes.n and kv_load_u64(session.outcomes.p + at[0]) == sequence
 
 
-cdef bint session_outcome(Session *s, uint64_t sequence, kv_slice *outcome) noexcept nogil:
+cdef bint session_outcome(Session *session, uint64_t sequence, kv_slice *outcome) noexcept nogil:
     cdef size_t at
-    if not find_item(s, sequence, &at):
+    if not find_item(session, sequence, &at):
         return False
-    outcome[0] = kv_slice(s.outcomes.p + at + ITEM_HEAD_BYTES, item_size(s, at) - ITEM_HEAD_BYTES)
+    outcome[0] = kv_slice(session.outcomes.p + at + ITEM_HEAD_BYTES,
+                          item_size(session, at) - ITEM_HEAD_BYTES)
     return True
 
 
-cdef int raise_lowest(Sessions *all, Session *s, uint64_t lowest) except -1 nogil:
-    cdef int64_t before = held(s)
-    s.lowest = max(s.lowest, lowest)
-    while s.count and kv_load_u64(s.outcomes.p + s.start) < s.lowest:
-        s.start += item_size(s, s.start)
-        s.count -= 1
-    if held(s) != before:
-        account(all, s, sessions=0, size=held(s) - before)
-    mark_dirty(all, s)
+cdef int raise_lowest(Sessions *all, Session *session, uint64_t lowest) except -1 nogil:
+    cdef int64_t before = held(session)
+    session.lowest = max(session.lowest, lowest)
+    while session.count and kv_load_u64(session.outcomes.p + session.start) < session.lowest:
+        session.start += item_size(session, session.start)
+        session.count -= 1
+    if held(session) != before:
+        account(all, session, sessions=0, size=held(session) - before)
+    mark_dirty(all, session)
 
 
-cdef int session_touch(Sessions *all, Session *s, uint64_t lowest, uint64_t index) except -1 nogil:
-    s.last_index = index
-    raise_lowest(all, s, lowest)
+cdef int session_touch(Sessions *all, Session *session, uint64_t lowest,
+                       uint64_t index) except -1 nogil:
+    session.last_index = index
+    raise_lowest(all, session, lowest)
 
 
-cdef int insert_item(Session *s, uint64_t sequence, kv_slice outcome) except -1 nogil:
+cdef int insert_item(Session *session, uint64_t sequence, kv_slice outcome) except -1 nogil:
     cdef size_t at, old = 0
-    if find_item(s, sequence, &at):         # only when a test has switched the window off
-        old = item_size(s, at)
+    if find_item(session, sequence, &at):         # only when a test has switched the window off
+        old = item_size(session, at)
     else:
-        s.count += 1
-    cdef uint8_t *d = splice(&s.outcomes, at, old, ITEM_HEAD_BYTES + outcome.n)
-    kv_store_u64(d, sequence)
-    kv_store_u32(d + 8, <uint32_t>outcome.n)
+        session.count += 1
+    cdef uint8_t *dst = splice(&session.outcomes, at, old, ITEM_HEAD_BYTES + outcome.n)
+    kv_store_u64(dst, sequence)
+    kv_store_u32(dst + 8, <uint32_t>outcome.n)
     if outcome.n:
-        memcpy(d + ITEM_HEAD_BYTES, outcome.p, outcome.n)
-    s.highest = max(s.highest, sequence)
+        memcpy(dst + ITEM_HEAD_BYTES, outcome.p, outcome.n)
+    session.highest = max(session.highest, sequence)
 
 
-cdef int session_keep(Sessions *all, Session *s, uint64_t sequence, kv_slice outcome,
+cdef int session_keep(Sessions *all, Session *session, uint64_t sequence, kv_slice outcome,
                       uint64_t *state_hash) except -1 nogil:
-    cdef int64_t before = held(s)
-    insert_item(s, sequence, outcome)
-    account(all, s, sessions=0, size=held(s) - before)
-    fold_event(state_hash, EVENT_OUTCOME, s.id, sequence, s.lowest, outcome.p, outcome.n)
-    enforce_limits(all, s, state_hash)
+    cdef int64_t before = held(session)
+    insert_item(session, sequence, outcome)
+    account(all, session, sessions=0, size=held(session) - before)
+    fold_event(state_hash, EVENT_OUTCOME, session.id, sequence, session.lowest, outcome.p,
+               outcome.n)
+    enforce_limits(all, session, state_hash)
 
 
 # --- the tree -------------------------------------------------------------------------------------
 
-cdef int encode(kv_buf *b, Session *s) except -1 nogil:
-    """Encodes the session's record into `b`, and releases the space of its dropped outcomes."""
-    cdef size_t size = s.outcomes.n - s.start
-    kv_buf_clear(b)
-    kv_put_u8(b, RECORD_VERSION)
-    kv_put_u8(b, s.flags)
-    kv_put_u16(b, 0)
-    kv_put_u32(b, s.user)
-    kv_put_u64(b, s.lowest)
-    kv_put_u64(b, s.highest)
-    kv_put_u64(b, s.last_index)
-    kv_put_u32(b, s.count)
-    kv_put_bytes(b, s.outcomes.p + s.start, size)
-    check_memory(b.err)
-    if s.start > size:          # copy the window only once most of the buffer is unused
-        s.start = s.hint = 0
-        kv_buf_trim(&s.outcomes, 4 * size + 4096)
-        kv_put_bytes(&s.outcomes, b.p + b.n - size, size)
-        check_memory(s.outcomes.err)
+cdef int encode(kv_buf *buf, Session *session) except -1 nogil:
+    """Encodes the session's record into `buf`, and releases the space of its dropped outcomes."""
+    cdef size_t size = session.outcomes.n - session.start
+    kv_buf_clear(buf)
+    kv_put_u8(buf, RECORD_VERSION)
+    kv_put_u8(buf, session.flags)
+    kv_put_u16(buf, 0)
+    kv_put_u32(buf, session.user)
+    kv_put_u64(buf, session.lowest)
+    kv_put_u64(buf, session.highest)
+    kv_put_u64(buf, session.last_index)
+    kv_put_u32(buf, session.count)
+    kv_put_bytes(buf, session.outcomes.p + session.start, size)
+    check_memory(buf.err)
+    if session.start > size:          # copy the window only once most of the buffer is unused
+        session.start = session.hint = 0
+        kv_buf_trim(&session.outcomes, 4 * size + 4096)
+        kv_put_bytes(&session.outcomes, buf.p + buf.n - size, size)
+        check_memory(session.outcomes.err)
 
 
 cdef int sessions_flush(Sessions *all, const kv_store *ops, void *txn) except -1 nogil:
     cdef uint8_t space[8]
     cdef kv_buf *record = &all.record
     cdef uint64_t id
-    cdef Session *s
+    cdef Session *session
     cdef size_t at
     check_memory(all.dirty.err)
     for at in range(0, all.dirty.n, 8):
         id = kv_load_u64(all.dirty.p + at)
-        s = session_find(all, id)
-        if s == NULL:
+        session = session_find(all, id)
+        if session == NULL:
             exists(ops.delete(txn, TREE_SESSIONS, id_key(space, id)))
-        elif s.dirty:
-            s.dirty = False
-            encode(record, s)
+        elif session.dirty:
+            session.dirty = False
+            encode(record, session)
             must(ops.put(txn, TREE_SESSIONS, id_key(space, id), kv_slice(record.p, record.n)))
     kv_buf_clear(&all.dirty)
     kv_buf_trim(record, SCRATCH_KEEP)
 
 
-cdef bint decode(Session *s, kv_slice record) except -1 nogil:
+cdef bint decode(Session *session, kv_slice record) except -1 nogil:
     """Fills an empty session from its record. Returns False if the record is malformed."""
     cdef kv_slice outcome
     cdef uint64_t sequence
-    cdef kv_rd r
-    kv_rd_init(&r, record.p, record.n)
-    if kv_get_u8(&r) != RECORD_VERSION:
+    cdef kv_rd reader
+    kv_rd_init(&reader, record.p, record.n)
+    if kv_get_u8(&reader) != RECORD_VERSION:
         return False
-    s.flags = kv_get_u8(&r)
-    kv_get_u16(&r)
-    s.user = kv_get_u32(&r)
-    s.lowest = kv_get_u64(&r)
-    cdef uint64_t highest = kv_get_u64(&r)
-    s.last_index = kv_get_u64(&r)
-    cdef uint32_t _i, n = kv_get_u32(&r)
-    if r.bad or n > SESSION_WINDOW or s.flags & ~SESSION_CLIENT:
+    session.flags = kv_get_u8(&reader)
+    kv_get_u16(&reader)
+    session.user = kv_get_u32(&reader)
+    session.lowest = kv_get_u64(&reader)
+    cdef uint64_t highest = kv_get_u64(&reader)
+    session.last_index = kv_get_u64(&reader)
+    cdef uint32_t _i, n = kv_get_u32(&reader)
+    if reader.bad or n > SESSION_WINDOW or session.flags & ~SESSION_CLIENT:
         return False
     for _i in range(n):
-        sequence = kv_get_u64(&r)
-        outcome.n = kv_get_u32(&r)
-        outcome.p = kv_get_bytes(&r, outcome.n)
-        if r.bad or session_admits(s, sequence, lowest=0) != CODE_OK or outcome_requests(outcome) < 0:
+        sequence = kv_get_u64(&reader)
+        outcome.n = kv_get_u32(&reader)
+        outcome.p = kv_get_bytes(&reader, outcome.n)
+        if (reader.bad or session_admits(session, sequence, lowest=0) != CODE_OK
+                or outcome_requests(outcome) < 0):
             return False
-        insert_item(s, sequence, outcome)
-    s.highest = max(s.highest, highest)     # set last, so that insert_item need not search
-    return kv_rd_left(&r) == 0 and s.count == n
+        insert_item(session, sequence, outcome)
+    session.highest = max(session.highest, highest)  # set last, so that insert_item need not search
+    return kv_rd_left(&reader) == 0 and session.count == n
 
 
 cdef int sessions_load(Sessions *all, const kv_store *ops, void *txn) except -1 nogil:
     cdef Scan scan = scan_open(ops, txn, TREE_SESSIONS, kv_slice(NULL, 0))
-    cdef Session *s
+    cdef Session *session
     while scan_next(&scan):
         if scan.key.n != 8:
             raise_for(REC_CORRUPT)
-        s = <Session *>add_row(&all.table, sizeof(Session), kv_load_be64(scan.key.p))
-        if not decode(s, scan.value):
+        session = <Session *>add_row(&all.table, sizeof(Session), kv_load_be64(scan.key.p))
+        if not decode(session, scan.value):
             raise_for(REC_CORRUPT)
-        account(all, s, sessions=1, size=held(s))
+        account(all, session, sessions=1, size=held(session))
     must(scan_close(&scan))

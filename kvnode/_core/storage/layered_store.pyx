@@ -111,21 +111,21 @@ ctypedef struct Cursor:
 
 # --- transactions ---------------------------------------------------------------------------------
 
-cdef inline WritingTxn *writing(Txn *t) noexcept nogil:
+cdef inline WritingTxn *writing(Txn *txn) noexcept nogil:
     """Returns NULL for a read transaction."""
-    return <WritingTxn *>t if t.layer_count and t.layers[0].snapshot == UNCOMMITTED else NULL
+    return <WritingTxn *>txn if txn.layer_count and txn.layers[0].snapshot == UNCOMMITTED else NULL
 
 
-cdef int fail(Txn *t, const char *why) noexcept nogil:
-    if writing(t) != NULL:
-        writing(t).failed = True
-    snprintf(t.env.error, sizeof(t.env.error), b"%s", why)
+cdef int fail(Txn *txn, const char *why) noexcept nogil:
+    if writing(txn) != NULL:
+        writing(txn).failed = True
+    snprintf(txn.env.error, sizeof(txn.env.error), b"%s", why)
     return ST_FAILED
 
 
-cdef inline int checked(Txn *t, int base_status) noexcept nogil:
+cdef inline int checked(Txn *txn, int base_status) noexcept nogil:
     if base_status == ST_FAILED:
-        return fail(t, t.env.base.last_error(t.env.base.env))
+        return fail(txn, txn.env.base.last_error(txn.env.base.env))
     return base_status
 
 
@@ -133,60 +133,60 @@ cdef const char *last_error(void *env) noexcept nogil:
     return (<Env *>env).error
 
 
-cdef int hold_tables(Txn *t, uint64_t epoch) noexcept with gil:
+cdef int hold_tables(Txn *txn, uint64_t epoch) noexcept with gil:
     try:
-        tables = (<LayeredStore>t.env.store).tables_at(epoch)
+        tables = (<LayeredStore>txn.env.store).tables_at(epoch)
     except Exception as error:
-        return fail(t, str(error).encode())
+        return fail(txn, str(error).encode())
     Py_INCREF(tables)
-    t.tables = <PyObject *>tables
-    t.layer_count = len(tables)
+    txn.tables = <PyObject *>tables
+    txn.layer_count = len(tables)
     cdef int i
-    for i in range(t.layer_count):
-        t.layers[i].table = &(<Memtable>tables[i]).table
+    for i in range(txn.layer_count):
+        txn.layers[i].table = &(<Memtable>tables[i]).table
     return ST_OK
 
 
-cdef void release(Txn *t) noexcept with gil:
-    while t.cursors != NULL:
-        cursor_close(t.cursors)
-    if t.base != NULL:
-        t.env.base.end_read(t.base)
-    if t.tables != NULL:
-        Py_DECREF(<object>t.tables)
-    t.base = t.tables = NULL
+cdef void release(Txn *txn) noexcept with gil:
+    while txn.cursors != NULL:
+        cursor_close(txn.cursors)
+    if txn.base != NULL:
+        txn.env.base.end_read(txn.base)
+    if txn.tables != NULL:
+        Py_DECREF(<object>txn.tables)
+    txn.base = txn.tables = NULL
 
 
-cdef int take_snapshot(Txn *t) noexcept nogil:
-    cdef const kv_store *base = t.env.base
+cdef int take_snapshot(Txn *txn) noexcept nogil:
+    cdef const kv_store *base = txn.env.base
     cdef uint64_t epoch
     cdef Layer *layer
     cdef int i
     while True:
-        epoch = kv_epoch(t.env.epoch)
-        if hold_tables(t, epoch) or checked(t, base.begin_read(base.env, &t.base)):
+        epoch = kv_epoch(txn.env.epoch)
+        if hold_tables(txn, epoch) or checked(txn, base.begin_read(base.env, &txn.base)):
             return ST_FAILED
-        t.totals = NULL
-        for i in range(t.layer_count):
-            layer = &t.layers[i]
+        txn.totals = NULL
+        for i in range(txn.layer_count):
+            layer = &txn.layers[i]
             layer.snapshot = kv_acquire(&layer.table.header.committed)
-            if layer.snapshot and t.totals == NULL:
-                t.totals = commit_at(layer.table, layer.snapshot)
-        if kv_epoch(t.env.epoch) == epoch:
+            if layer.snapshot and txn.totals == NULL:
+                txn.totals = commit_at(layer.table, layer.snapshot)
+        if kv_epoch(txn.env.epoch) == epoch:
             return ST_OK
-        release(t)
+        release(txn)
 
 
 cdef int begin(Env *env, size_t size, void **txn) noexcept nogil:
-    cdef Txn *t = <Txn *>calloc(1, size)
-    if t == NULL:
+    cdef Txn *layered = <Txn *>calloc(1, size)
+    if layered == NULL:
         snprintf(env.error, sizeof(env.error), b"out of memory")
         return ST_FAILED
-    t.env = env
-    if take_snapshot(t) != ST_OK:
-        end(t)
+    layered.env = env
+    if take_snapshot(layered) != ST_OK:
+        end(layered)
         return ST_FAILED
-    txn[0] = t
+    txn[0] = layered
     return ST_OK
 
 
@@ -207,66 +207,68 @@ cdef int refuse_write(void *env, void **txn) noexcept nogil:
 cdef int begin_write(void *env, void **txn) noexcept nogil:
     if begin(<Env *>env, sizeof(WritingTxn), txn) != ST_OK:
         return ST_FAILED
-    cdef WritingTxn *w = <WritingTxn *>txn[0]
-    cdef Txn *t = &w.txn
+    cdef WritingTxn *write_txn = <WritingTxn *>txn[0]
+    cdef Txn *layered = &write_txn.txn
     cdef int tree
     for tree in range(TREE_COUNT):
-        w.commit.entries[tree] = entries(t, tree)
-    w.commit.used_bytes = used_bytes(t)
-    w.commit.growth_bytes = t.totals.growth_bytes if t.layers[0].snapshot else 0
-    w.known_tree = -1
-    t.totals = &w.commit
-    t.layers[0].snapshot = UNCOMMITTED
-    t.env.full = False
+        write_txn.commit.entries[tree] = entries(layered, tree)
+    write_txn.commit.used_bytes = used_bytes(layered)
+    write_txn.commit.growth_bytes = layered.totals.growth_bytes if layered.layers[0].snapshot else 0
+    write_txn.known_tree = -1
+    layered.totals = &write_txn.commit
+    layered.layers[0].snapshot = UNCOMMITTED
+    layered.env.full = False
     return ST_OK
 
 
-cdef int fail_full(Txn *t) noexcept nogil:
-    t.env.full = True
-    return fail(t, b"the transaction does not fit into the memtable")
+cdef int fail_full(Txn *txn) noexcept nogil:
+    txn.env.full = True
+    return fail(txn, b"the transaction does not fit into the memtable")
 
 
 cdef int commit(void *txn) noexcept nogil:
-    cdef WritingTxn *w = <WritingTxn *>txn
-    if w.wrote and not w.failed and not table_commit(w.txn.layers[0].table, &w.commit):
-        fail_full(&w.txn)
-    if w.failed:
+    cdef WritingTxn *write_txn = <WritingTxn *>txn
+    if (write_txn.wrote and not write_txn.failed
+            and not table_commit(write_txn.txn.layers[0].table, &write_txn.commit)):
+        fail_full(&write_txn.txn)
+    if write_txn.failed:
         abort(txn)
         return ST_FAILED
-    if w.wrote:
-        w.txn.env.commits += 1
+    if write_txn.wrote:
+        write_txn.txn.env.commits += 1
     end(txn)
     return ST_OK
 
 
 cdef void abort(void *txn) noexcept nogil:
-    cdef WritingTxn *w = <WritingTxn *>txn
-    if w.wrote:
-        table_abort(w.txn.layers[0].table)
-        w.txn.env.appended = NULL
+    cdef WritingTxn *write_txn = <WritingTxn *>txn
+    if write_txn.wrote:
+        table_abort(write_txn.txn.layers[0].table)
+        write_txn.txn.env.appended = NULL
     end(txn)
 
 
 cdef uint64_t entries(void *txn, int tree) noexcept nogil:
-    cdef Txn *t = <Txn *>txn
-    return t.totals.entries[tree] if t.totals != NULL else t.env.base.entries(t.base, tree)
+    cdef Txn *layered = <Txn *>txn
+    return (layered.totals.entries[tree] if layered.totals != NULL
+            else layered.env.base.entries(layered.base, tree))
 
 
 cdef uint64_t used_bytes(void *txn) noexcept nogil:
-    cdef Txn *t = <Txn *>txn
-    if t.totals == NULL:
-        return t.env.base.used_bytes(t.base)
-    return max(<int64_t>t.totals.used_bytes, 0)
+    cdef Txn *layered = <Txn *>txn
+    if layered.totals == NULL:
+        return layered.env.base.used_bytes(layered.base)
+    return max(<int64_t>layered.totals.used_bytes, 0)
 
 
 # --- single operations ----------------------------------------------------------------------------
 
-cdef int look_up(Txn *t, int tree, kv_slice key, kv_slice *value) noexcept nogil:
+cdef int look_up(Txn *txn, int tree, kv_slice key, kv_slice *value) noexcept nogil:
     cdef const Version *version
     cdef Layer *layer
     cdef int i
-    for i in range(t.layer_count):
-        layer = &t.layers[i]
+    for i in range(txn.layer_count):
+        layer = &txn.layers[i]
         if layer.snapshot:
             version = visible(layer.table, table_find(layer.table, tree, key), layer.snapshot)
             if version != NULL:
@@ -275,35 +277,35 @@ cdef int look_up(Txn *t, int tree, kv_slice key, kv_slice *value) noexcept nogil
                     return ST_NOTFOUND
                 value[0] = value_of(version)
                 return ST_OK
-    return checked(t, t.env.base.get(t.base, tree, key, value))
+    return checked(txn, txn.env.base.get(txn.base, tree, key, value))
 
 
 cdef int get(void *txn, int tree, kv_slice key, kv_slice *value) noexcept nogil:
-    cdef WritingTxn *w = writing(<Txn *>txn)
+    cdef WritingTxn *write_txn = writing(<Txn *>txn)
     cdef int status = look_up(<Txn *>txn, tree, key, value)
-    if w != NULL and status != ST_FAILED and 0 < key.n <= ST_KEY_MAX:
-        w.known_tree = tree
-        w.known_size = <int64_t>value.n if status == ST_OK else ABSENT
-        w.known_key_bytes = key.n
-        memcpy(w.known_key, key.p, key.n)
+    if write_txn != NULL and status != ST_FAILED and 0 < key.n <= ST_KEY_MAX:
+        write_txn.known_tree = tree
+        write_txn.known_size = <int64_t>value.n if status == ST_OK else ABSENT
+        write_txn.known_key_bytes = key.n
+        memcpy(write_txn.known_key, key.p, key.n)
     return status
 
 
-cdef int check_write(Txn *t, kv_slice key, size_t value_bytes) noexcept nogil:
-    if writing(t) == NULL:
-        return fail(t, b"write in a read transaction")
+cdef int check_write(Txn *txn, kv_slice key, size_t value_bytes) noexcept nogil:
+    if writing(txn) == NULL:
+        return fail(txn, b"write in a read transaction")
     if key.n == 0 or key.n > ST_KEY_MAX:
-        return fail(t, b"key is empty or longer than 511 bytes")
-    return fail(t, b"value is too large") if value_bytes > VALUE_BYTES_MAX else ST_OK
+        return fail(txn, b"key is empty or longer than 511 bytes")
+    return fail(txn, b"value is too large") if value_bytes > VALUE_BYTES_MAX else ST_OK
 
 
-cdef int learn_size(WritingTxn *w, int tree, kv_slice key) noexcept nogil:
-    """Sets w.known_size to the size of the key's value."""
+cdef int learn_size(WritingTxn *write_txn, int tree, kv_slice key) noexcept nogil:
+    """Sets write_txn.known_size to the size of the key's value."""
     cdef kv_slice value
-    if (w.known_tree == tree and w.known_key_bytes == key.n
-            and memcmp(w.known_key, key.p, key.n) == 0):
+    if (write_txn.known_tree == tree and write_txn.known_key_bytes == key.n
+            and memcmp(write_txn.known_key, key.p, key.n) == 0):
         return ST_OK
-    return ST_FAILED if get(w, tree, key, &value) == ST_FAILED else ST_OK
+    return ST_FAILED if get(write_txn, tree, key, &value) == ST_FAILED else ST_OK
 
 
 cdef inline int64_t stored_bytes(size_t key_bytes, int64_t size) noexcept nogil:
@@ -314,163 +316,164 @@ cdef inline int64_t stored_bytes(size_t key_bytes, int64_t size) noexcept nogil:
     return ENTRY_OVERHEAD_BYTES + key_bytes + size
 
 
-cdef int replace(WritingTxn *w, int tree, kv_slice key, int64_t old_size, int64_t size,
+cdef int replace(WritingTxn *write_txn, int tree, kv_slice key, int64_t old_size, int64_t size,
                  uint8_t **space) noexcept nogil:
     """Adds a version, whose value the caller writes to *space, and updates the totals."""
     cdef int64_t growth = stored_bytes(key.n, size) - stored_bytes(key.n, old_size)
-    w.wrote = True
-    w.known_tree = -1
-    cdef Version *version = table_write(w.txn.layers[0].table, tree, key, <int>size)
+    write_txn.wrote = True
+    write_txn.known_tree = -1
+    cdef Version *version = table_write(write_txn.txn.layers[0].table, tree, key, <int>size)
     if version == NULL:
-        return fail_full(&w.txn)
+        return fail_full(&write_txn.txn)
     space[0] = <uint8_t *>(version + 1)
     if size != ABSENT:
-        w.commit.entries[tree] += 1
+        write_txn.commit.entries[tree] += 1
     if old_size != ABSENT:
-        w.commit.entries[tree] -= 1
-    w.commit.used_bytes += growth
-    w.commit.growth_bytes += growth
+        write_txn.commit.entries[tree] -= 1
+    write_txn.commit.used_bytes += growth
+    write_txn.commit.growth_bytes += growth
     return ST_OK
 
 
 cdef int put(void *txn, int tree, kv_slice key, kv_slice value) noexcept nogil:
-    cdef WritingTxn *w = <WritingTxn *>txn
+    cdef WritingTxn *write_txn = <WritingTxn *>txn
     cdef uint8_t *space
-    if (check_write(&w.txn, key, value.n) or learn_size(w, tree, key)
-            or replace(w, tree, key, w.known_size, value.n, &space)):
+    if (check_write(&write_txn.txn, key, value.n) or learn_size(write_txn, tree, key)
+            or replace(write_txn, tree, key, write_txn.known_size, value.n, &space)):
         return ST_FAILED
     if value.n:
         memcpy(space, value.p, value.n)
     return ST_OK
 
 
-cdef int check_last(Txn *t, int tree, kv_slice key) noexcept nogil:
-    cdef const Table *table = t.layers[0].table
+cdef int check_last(Txn *txn, int tree, kv_slice key) noexcept nogil:
+    cdef const Table *table = txn.layers[0].table
     cdef const Node *tail = table.tails[tree][0]
     cdef kv_slice found, value
     cdef void *cursor
-    if tail == t.env.appended and kv_slice_cmp(key_of(tail), key) < 0:
+    if tail == txn.env.appended and kv_slice_cmp(key_of(tail), key) < 0:
         return ST_OK
-    if cursor_open(t, tree, &cursor) != ST_OK:
+    if cursor_open(txn, tree, &cursor) != ST_OK:
         return ST_FAILED
     cdef int status = cursor_seek(cursor, key, kv_slice(NULL, 0), &found, &value)
     cursor_close(cursor)
     if status == ST_OK:
-        return fail(t, b"append of a key that does not sort last")
+        return fail(txn, b"append of a key that does not sort last")
     return ST_OK if status == ST_NOTFOUND else status
 
 
 cdef int append(void *txn, int tree, kv_slice key, size_t size, uint8_t **space) noexcept nogil:
-    cdef WritingTxn *w = <WritingTxn *>txn
-    if (check_write(&w.txn, key, size) or check_last(&w.txn, tree, key)
-            or replace(w, tree, key, ABSENT, size, space)):
+    cdef WritingTxn *write_txn = <WritingTxn *>txn
+    if (check_write(&write_txn.txn, key, size) or check_last(&write_txn.txn, tree, key)
+            or replace(write_txn, tree, key, ABSENT, size, space)):
         return ST_FAILED
-    w.txn.env.appended = w.txn.layers[0].table.tails[tree][0]
+    write_txn.txn.env.appended = write_txn.txn.layers[0].table.tails[tree][0]
     return ST_OK
 
 
 cdef int delete(void *txn, int tree, kv_slice key) noexcept nogil:
-    cdef WritingTxn *w = <WritingTxn *>txn
+    cdef WritingTxn *write_txn = <WritingTxn *>txn
     cdef uint8_t *space
-    if check_write(&w.txn, key, 0) or learn_size(w, tree, key):
+    if check_write(&write_txn.txn, key, 0) or learn_size(write_txn, tree, key):
         return ST_FAILED
-    if w.known_size == ABSENT:
+    if write_txn.known_size == ABSENT:
         return ST_NOTFOUND
-    return replace(w, tree, key, w.known_size, ABSENT, &space)
+    return replace(write_txn, tree, key, write_txn.known_size, ABSENT, &space)
 
 
 # --- cursors: a merge of all layers, in which the newest one wins ---------------------------------
 
 cdef int cursor_open(void *txn, int tree, void **out) noexcept nogil:
-    cdef Txn *t = <Txn *>txn
-    cdef Cursor *c = <Cursor *>calloc(1, sizeof(Cursor))
-    if c == NULL:
-        return fail(t, b"out of memory")
-    if checked(t, t.env.base.cursor_open(t.base, tree, &c.base)) != ST_OK:
-        free(c)
+    cdef Txn *layered = <Txn *>txn
+    cdef Cursor *cursor = <Cursor *>calloc(1, sizeof(Cursor))
+    if cursor == NULL:
+        return fail(layered, b"out of memory")
+    if checked(layered, layered.env.base.cursor_open(layered.base, tree, &cursor.base)) != ST_OK:
+        free(cursor)
         return ST_FAILED
-    c.txn = t
-    c.tree = tree
-    c.base_status = ST_NOTFOUND
-    c.next = t.cursors
-    t.cursors = out[0] = c
+    cursor.txn = layered
+    cursor.tree = tree
+    cursor.base_status = ST_NOTFOUND
+    cursor.next = layered.cursors
+    layered.cursors = out[0] = cursor
     return ST_OK
 
 
 cdef void cursor_close(void *cursor) noexcept nogil:
-    cdef Cursor *c = <Cursor *>cursor
-    cdef Cursor **link = &c.txn.cursors
-    while link[0] != c:
+    cdef Cursor *layered = <Cursor *>cursor
+    cdef Cursor **link = &layered.txn.cursors
+    while link[0] != layered:
         link = &link[0].next
-    link[0] = c.next
-    c.txn.env.base.cursor_close(c.base)
-    free(c)
+    link[0] = layered.next
+    layered.txn.env.base.cursor_close(layered.base)
+    free(layered)
 
 
-cdef inline void advance(Cursor *c) noexcept nogil:
+cdef inline void advance(Cursor *cursor) noexcept nogil:
     """Moves each layer that is at the current key to its next one."""
     cdef int i
-    for i in range(c.txn.layer_count):
-        if c.current & (1 << i):
-            c.nodes[i] = table_next(c.txn.layers[i].table, c.nodes[i])
-    if c.current & (1 << LAYERS_MAX):
-        c.base_status = c.txn.env.base.cursor_next(c.base, &c.base_key, &c.base_value)
+    for i in range(cursor.txn.layer_count):
+        if cursor.current & (1 << i):
+            cursor.nodes[i] = table_next(cursor.txn.layers[i].table, cursor.nodes[i])
+    if cursor.current & (1 << LAYERS_MAX):
+        cursor.base_status = cursor.txn.env.base.cursor_next(
+            cursor.base, &cursor.base_key, &cursor.base_value)
 
 
-cdef int settle(Cursor *c, kv_slice *key, kv_slice *value) noexcept nogil:
+cdef int settle(Cursor *cursor, kv_slice *key, kv_slice *value) noexcept nogil:
     """Finds the lowest key that exists in the snapshot, from the positions of the layers."""
     cdef const Version *version
     cdef const Version *older
     cdef Layer *layer
     cdef int i, order
-    while checked(c.txn, c.base_status) != ST_FAILED:
-        c.current = 0
+    while checked(cursor.txn, cursor.base_status) != ST_FAILED:
+        cursor.current = 0
         version = NULL
-        if c.base_status == ST_OK:
-            c.current = 1 << LAYERS_MAX
-            key[0] = c.base_key
-        for i in range(c.txn.layer_count - 1, -1, -1):
-            if c.nodes[i] == NULL:
+        if cursor.base_status == ST_OK:
+            cursor.current = 1 << LAYERS_MAX
+            key[0] = cursor.base_key
+        for i in range(cursor.txn.layer_count - 1, -1, -1):
+            if cursor.nodes[i] == NULL:
                 continue
-            order = kv_slice_cmp(key_of(c.nodes[i]), key[0]) if c.current else -1
+            order = kv_slice_cmp(key_of(cursor.nodes[i]), key[0]) if cursor.current else -1
             if order < 0:
-                c.current = 0
+                cursor.current = 0
                 version = NULL
-                key[0] = key_of(c.nodes[i])
+                key[0] = key_of(cursor.nodes[i])
             if order <= 0:
-                c.current |= 1 << i
-                layer = &c.txn.layers[i]
+                cursor.current |= 1 << i
+                layer = &cursor.txn.layers[i]
                 older = version
-                version = visible(layer.table, c.nodes[i], layer.snapshot)
+                version = visible(layer.table, cursor.nodes[i], layer.snapshot)
                 if version == NULL:
                     version = older
-        if c.current == 0 or not is_below(key[0], c.end):
+        if cursor.current == 0 or not is_below(key[0], cursor.end):
             return ST_NOTFOUND
-        if version == NULL and c.current & (1 << LAYERS_MAX):
-            value[0] = c.base_value
+        if version == NULL and cursor.current & (1 << LAYERS_MAX):
+            value[0] = cursor.base_value
             return ST_OK
         count_work(WORK_STEP + (max(version.size, 0) // BYTES_PER_WORK if version != NULL else 0))
         if version != NULL and version.size >= 0:
             value[0] = value_of(version)
             return ST_OK
-        advance(c)
+        advance(cursor)
     return ST_FAILED
 
 
 cdef int cursor_seek(void *cursor, kv_slice start, kv_slice end, kv_slice *key,
                      kv_slice *value) noexcept nogil:
-    cdef Cursor *c = <Cursor *>cursor
+    cdef Cursor *layered = <Cursor *>cursor
     cdef Layer *layer
     cdef int i
-    if writing(c.txn) != NULL:
-        table_sort(c.txn.layers[0].table)
-    for i in range(c.txn.layer_count):
-        layer = &c.txn.layers[i]
-        c.nodes[i] = table_seek(layer.table, c.tree, start) if layer.snapshot else NULL
-    c.end = end
-    c.base_status = c.txn.env.base.cursor_seek(c.base, start, kv_slice(NULL, 0), &c.base_key,
-                                               &c.base_value)
-    return settle(c, key, value)
+    if writing(layered.txn) != NULL:
+        table_sort(layered.txn.layers[0].table)
+    for i in range(layered.txn.layer_count):
+        layer = &layered.txn.layers[i]
+        layered.nodes[i] = table_seek(layer.table, layered.tree, start) if layer.snapshot else NULL
+    layered.end = end
+    layered.base_status = layered.txn.env.base.cursor_seek(
+        layered.base, start, kv_slice(NULL, 0), &layered.base_key, &layered.base_value)
+    return settle(layered, key, value)
 
 
 cdef int cursor_next(void *cursor, kv_slice *key, kv_slice *value) noexcept nogil:

@@ -356,7 +356,7 @@ cdef void lm_end_read(void *txn) noexcept nogil:
 
 # ---- single operations -------------------------------------------------------------------------
 
-cdef int lm_get(void *txn, int tree, kv_slice key, kv_slice *val) noexcept nogil:
+cdef int lm_get(void *txn, int tree, kv_slice key, kv_slice *value) noexcept nogil:
     cdef lm_txn *t = <lm_txn *>txn
     cdef MDB_val k = to_val(key)
     cdef MDB_val v
@@ -371,7 +371,7 @@ cdef int lm_get(void *txn, int tree, kv_slice key, kv_slice *val) noexcept nogil
         return fail_txn(t, rc, b"get")
     if has_checksums(tree) and strip_checksum(t, tree, k, &v) != ST_OK:
         return ST_FAILED
-    val[0] = to_slice(v)
+    value[0] = to_slice(v)
     return ST_OK
 
 
@@ -390,14 +390,14 @@ cdef int prepare_write(lm_txn *t, int tree, size_t key_bytes) noexcept nogil:
     return ST_OK
 
 
-cdef int lm_put(void *txn, int tree, kv_slice key, kv_slice val) noexcept nogil:
+cdef int lm_put(void *txn, int tree, kv_slice key, kv_slice value) noexcept nogil:
     cdef lm_txn *t = <lm_txn *>txn
     cdef MDB_val k = to_val(key)
-    cdef MDB_val v = to_val(val)
+    cdef MDB_val v = to_val(value)
     if prepare_write(t, tree, key.n) != ST_OK:
         return ST_FAILED
     if has_checksums(tree):
-        return put_with_checksum(t, tree, k, val)
+        return put_with_checksum(t, tree, k, value)
     return status_of(t, mdb_cursor_put(t.write_cursor[tree], &k, &v, 0), b"put")
 
 

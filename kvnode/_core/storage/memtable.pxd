@@ -66,8 +66,8 @@ ctypedef struct Table:
     Node *unsorted[UNSORTED_MAX]    # new nodes that are not in their skip lists yet
     int unsorted_count
 
-cdef inline Node *node_at(const Table *t, Ref ref) noexcept nogil:
-    return <Node *>(t.nodes + <size_t>ref * UNIT_BYTES) if ref else NULL
+cdef inline Node *node_at(const Table *table, Ref ref) noexcept nogil:
+    return <Node *>(table.nodes + <size_t>ref * UNIT_BYTES) if ref else NULL
 
 cdef inline Ref *links_of(const Node *node) noexcept nogil:
     return <Ref *>(node + 1)
@@ -78,44 +78,44 @@ cdef inline kv_slice key_of(const Node *node) noexcept nogil:
 cdef inline kv_slice value_of(const Version *version) noexcept nogil:
     return kv_slice(<const uint8_t *>(version + 1), version.size)
 
-cdef inline Version *version_at(const Table *t, Ref ref) noexcept nogil:
-    return <Version *>(t.versions + <size_t>ref * UNIT_BYTES)
+cdef inline Version *version_at(const Table *table, Ref ref) noexcept nogil:
+    return <Version *>(table.versions + <size_t>ref * UNIT_BYTES)
 
 cdef inline void prefetch_node(const Node *node) noexcept nogil:
     prefetch(node)
     prefetch(<const void *>(<size_t>node + CACHE_LINE_BYTES))
 
-cdef inline Node *table_next(const Table *t, const Node *node) noexcept nogil:
+cdef inline Node *table_next(const Table *table, const Node *node) noexcept nogil:
     """Returns the node with the next key of the tree, or NULL."""
-    cdef Node *following = node_at(t, kv_acquire(links_of(node)))
+    cdef Node *following = node_at(table, kv_acquire(links_of(node)))
     if following != NULL:       # neighbours in key order are far apart in memory
-        prefetch_node(node_at(t, kv_acquire(links_of(following))))
-        prefetch(version_at(t, kv_acquire(&following.newest)))
+        prefetch_node(node_at(table, kv_acquire(links_of(following))))
+        prefetch(version_at(table, kv_acquire(&following.newest)))
     return following
 
-cdef inline const Commit *commit_at(const Table *t, Ref ref) noexcept nogil:
-    return <const Commit *>version_at(t, ref)
+cdef inline const Commit *commit_at(const Table *table, Ref ref) noexcept nogil:
+    return <const Commit *>version_at(table, ref)
 
-cdef inline const Version *visible(const Table *t, const Node *node, Ref commit) noexcept nogil:
+cdef inline const Version *visible(const Table *table, const Node *node, Ref commit) noexcept nogil:
     """Returns the key's version as of `commit`, or NULL if it has none. `node` may be NULL."""
     cdef Ref ref = kv_acquire(&node.newest) if node != NULL else 0
     while ref > commit:
-        ref = version_at(t, ref).older
-    return version_at(t, ref) if ref else NULL
+        ref = version_at(table, ref).older
+    return version_at(table, ref) if ref else NULL
 
 # Return the node of `key`, or the first node whose key is not below `key`. NULL if there is none.
-cdef Node *table_find(const Table *t, int tree, kv_slice key) noexcept nogil
-cdef Node *table_seek(const Table *t, int tree, kv_slice key) noexcept nogil
+cdef Node *table_find(const Table *table, int tree, kv_slice key) noexcept nogil
+cdef Node *table_seek(const Table *table, int tree, kv_slice key) noexcept nogil
 
 # Adds a version of `size` bytes, or a deletion if `size` is negative. The caller fills in the
 # value. Returns NULL if the table is full.
-cdef Version *table_write(Table *t, int tree, kv_slice key, int size) noexcept nogil
+cdef Version *table_write(Table *table, int tree, kv_slice key, int size) noexcept nogil
 # Adds new nodes to the skip lists. The writer calls it before it scans a tree that it has changed.
-cdef void table_sort(Table *t) noexcept nogil
+cdef void table_sort(Table *table) noexcept nogil
 # Shows the versions since the last commit to readers. Returns False if the table is full.
-cdef bint table_commit(Table *t, const Commit *commit) noexcept nogil
+cdef bint table_commit(Table *table, const Commit *commit) noexcept nogil
 # Discards the versions since the last commit. Takes time linear in the number of keys.
-cdef void table_abort(Table *t) noexcept nogil
+cdef void table_abort(Table *table) noexcept nogil
 
 
 cdef class Memtable:

@@ -64,16 +64,16 @@ cdef inline uint64_t rounded(uint64_t size) noexcept nogil:
     return (size + UNIT_BYTES - 1) // UNIT_BYTES * UNIT_BYTES
 
 
-cdef inline uint64_t used_bytes(const Table *t) noexcept nogil:
-    return (HEADER_BYTES + (<uint64_t>t.bucket_mask + 1) * sizeof(Ref) + t.header.node_bytes
-            + t.header.version_bytes)
+cdef inline uint64_t used_bytes(const Table *table) noexcept nogil:
+    return (HEADER_BYTES + (<uint64_t>table.bucket_mask + 1) * sizeof(Ref) + table.header.node_bytes
+            + table.header.version_bytes)
 
 
 # --- reading --------------------------------------------------------------------------------------
 
-cdef uint32_t hash_of(const Table *t, int tree, kv_slice key) noexcept nogil:
+cdef uint32_t hash_of(const Table *table, int tree, kv_slice key) noexcept nogil:
     """The seed keeps clients from choosing keys that collide."""
-    cdef uint64_t state = kv_mix(t.seed + (key.n << 8 | tree)), last = 0
+    cdef uint64_t state = kv_mix(table.seed + (key.n << 8 | tree)), last = 0
     cdef size_t at = 0
     while at + 8 < key.n:
         state = kv_mix(state ^ kv_load_u64(key.p + at))
@@ -85,73 +85,75 @@ cdef uint32_t hash_of(const Table *t, int tree, kv_slice key) noexcept nogil:
     return <uint32_t>kv_mix(kv_mix(state ^ last))
 
 
-cdef Node *find_hashed(const Table *t, int tree, kv_slice key, uint32_t hash) noexcept nogil:
-    cdef Node *node = node_at(t, kv_acquire(&t.buckets[hash & t.bucket_mask]))
+cdef Node *find_hashed(const Table *table, int tree, kv_slice key, uint32_t hash) noexcept nogil:
+    cdef Node *node = node_at(table, kv_acquire(&table.buckets[hash & table.bucket_mask]))
     while node != NULL and not (node.hash == hash and node.tree == tree and node.key_bytes == key.n
                                 and memcmp(key_of(node).p, key.p, key.n) == 0):
-        node = node_at(t, node.next_in_bucket)
+        node = node_at(table, node.next_in_bucket)
     return node
 
 
-cdef Node *table_find(const Table *t, int tree, kv_slice key) noexcept nogil:
-    return find_hashed(t, tree, key, hash_of(t, tree, key))
+cdef Node *table_find(const Table *table, int tree, kv_slice key) noexcept nogil:
+    return find_hashed(table, tree, key, hash_of(table, tree, key))
 
 
-cdef inline void fetch_candidate(const Table *t, Search *s) noexcept nogil:
-    s.candidate = node_at(t, kv_acquire(&links_of(s.node)[s.level]))
-    prefetch_node(s.candidate)
+cdef inline void fetch_candidate(const Table *table, Search *search) noexcept nogil:
+    search.candidate = node_at(table, kv_acquire(&links_of(search.node)[search.level]))
+    prefetch_node(search.candidate)
 
 
-cdef inline void start_search(const Table *t, Search *s, int tree, kv_slice key) noexcept nogil:
-    s.key = key
-    s.level = HEIGHT_MAX - 1
-    s.node = node_at(t, t.header.heads[tree])
-    s.after = NULL
-    fetch_candidate(t, s)
+cdef inline void start_search(const Table *table, Search *search, int tree,
+                              kv_slice key) noexcept nogil:
+    search.key = key
+    search.level = HEIGHT_MAX - 1
+    search.node = node_at(table, table.header.heads[tree])
+    search.after = NULL
+    fetch_candidate(table, search)
 
 
-cdef inline bint step_search(const Table *t, Search *s) noexcept nogil:
+cdef inline bint step_search(const Table *table, Search *search) noexcept nogil:
     """Moves right or down. Returns whether the search goes on."""
-    if s.level < 0:
+    if search.level < 0:
         return False
-    if (s.candidate != NULL and s.candidate != s.after
-            and kv_slice_cmp(key_of(s.candidate), s.key) < 0):
-        s.node = s.candidate
+    if (search.candidate != NULL and search.candidate != search.after
+            and kv_slice_cmp(key_of(search.candidate), search.key) < 0):
+        search.node = search.candidate
     else:
-        s.after = s.candidate
-        s.before[s.level] = s.node
-        s.level -= 1
-    if s.level >= 0:
-        fetch_candidate(t, s)
-    return s.level >= 0
+        search.after = search.candidate
+        search.before[search.level] = search.node
+        search.level -= 1
+    if search.level >= 0:
+        fetch_candidate(table, search)
+    return search.level >= 0
 
 
-cdef Node *table_seek(const Table *t, int tree, kv_slice key) noexcept nogil:
+cdef Node *table_seek(const Table *table, int tree, kv_slice key) noexcept nogil:
     cdef Search search
-    start_search(t, &search, tree, key)
-    while step_search(t, &search):
+    start_search(table, &search, tree, key)
+    while step_search(table, &search):
         pass
     return search.after
 
 
-cdef inline Node *first_node(const Table *t, int tree) noexcept nogil:
-    return table_next(t, node_at(t, t.header.heads[tree]))
+cdef inline Node *first_node(const Table *table, int tree) noexcept nogil:
+    return table_next(table, node_at(table, table.header.heads[tree]))
 
 
 # --- writing --------------------------------------------------------------------------------------
 
-cdef Ref allocate(Table *t, uint64_t *part_bytes, uint64_t size) noexcept nogil:
+cdef Ref allocate(Table *table, uint64_t *part_bytes, uint64_t size) noexcept nogil:
     """Returns the offset of `size` zero bytes in a part, or 0 if the table is full."""
     cdef uint64_t at = part_bytes[0]
-    if used_bytes(t) + rounded(size) > t.limit_bytes:
+    if used_bytes(table) + rounded(size) > table.limit_bytes:
         return 0
     part_bytes[0] = at + rounded(size)
     return <Ref>(at // UNIT_BYTES)
 
 
-cdef Ref new_node(Table *t, int tree, kv_slice key, int height) noexcept nogil:
-    cdef Ref ref = allocate(t, &t.header.node_bytes, sizeof(Node) + height * sizeof(Ref) + key.n)
-    cdef Node *node = node_at(t, ref)
+cdef Ref new_node(Table *table, int tree, kv_slice key, int height) noexcept nogil:
+    cdef Ref ref = allocate(table, &table.header.node_bytes,
+                            sizeof(Node) + height * sizeof(Ref) + key.n)
+    cdef Node *node = node_at(table, ref)
     if ref:
         node[0] = Node(0, 0, 0, <uint16_t>key.n, tree, height)
         if key.n:
@@ -159,105 +161,105 @@ cdef Ref new_node(Table *t, int tree, kv_slice key, int height) noexcept nogil:
     return ref
 
 
-cdef int random_height(Table *t) noexcept nogil:
+cdef int random_height(Table *table) noexcept nogil:
     cdef int height = 1
-    t.random += 1
-    cdef uint64_t bits = kv_mix(kv_mix(t.random))
+    table.random += 1
+    cdef uint64_t bits = kv_mix(kv_mix(table.random))
     while height < HEIGHT_MAX and bits & 3 == 0:
         height += 1
         bits >>= 2
     return height
 
 
-cdef void link(Table *t, Node *node, Node **before) noexcept nogil:
+cdef void link(Table *table, Node *node, Node **before) noexcept nogil:
     """Adds the node to its skip list. On each level its place is at or after `before`."""
-    cdef Ref ref = <Ref>((<uint8_t *>node - t.nodes) // UNIT_BYTES)
+    cdef Ref ref = <Ref>((<uint8_t *>node - table.nodes) // UNIT_BYTES)
     cdef Ref *place
     cdef int level
     for level in range(node.height):
         place = &links_of(before[level])[level]
-        while place[0] and kv_slice_cmp(key_of(node_at(t, place[0])), key_of(node)) < 0:
-            place = &links_of(node_at(t, place[0]))[level]
+        while place[0] and kv_slice_cmp(key_of(node_at(table, place[0])), key_of(node)) < 0:
+            place = &links_of(node_at(table, place[0]))[level]
         links_of(node)[level] = place[0]
         if place[0] == 0:
-            t.tails[node.tree][level] = node
+            table.tails[node.tree][level] = node
         kv_release(place, ref)
 
 
-cdef void table_sort(Table *t) noexcept nogil:
+cdef void table_sort(Table *table) noexcept nogil:
     # A search mostly waits for memory. These are interleaved, so that their waits overlap.
     cdef Search searches[UNSORTED_MAX]
     cdef bint searching = True
     cdef int i
-    for i in range(t.unsorted_count):
-        start_search(t, &searches[i], t.unsorted[i].tree, key_of(t.unsorted[i]))
+    for i in range(table.unsorted_count):
+        start_search(table, &searches[i], table.unsorted[i].tree, key_of(table.unsorted[i]))
     while searching:
         searching = False
-        for i in range(t.unsorted_count):
-            searching |= step_search(t, &searches[i])
-    for i in range(t.unsorted_count):
-        link(t, t.unsorted[i], searches[i].before)
-    t.unsorted_count = 0
+        for i in range(table.unsorted_count):
+            searching |= step_search(table, &searches[i])
+    for i in range(table.unsorted_count):
+        link(table, table.unsorted[i], searches[i].before)
+    table.unsorted_count = 0
 
 
-cdef Node *find_or_add(Table *t, int tree, kv_slice key) noexcept nogil:
+cdef Node *find_or_add(Table *table, int tree, kv_slice key) noexcept nogil:
     """Returns the key's node, which has no versions if it is new. NULL if the table is full."""
-    cdef uint32_t hash = hash_of(t, tree, key)
-    cdef bint is_last = kv_slice_cmp(key_of(t.tails[tree][0]), key) < 0     # as each new record is
-    cdef Node *node = NULL if is_last else find_hashed(t, tree, key, hash)
+    cdef uint32_t hash = hash_of(table, tree, key)
+    cdef bint is_last = kv_slice_cmp(key_of(table.tails[tree][0]), key) < 0  # as each new record is
+    cdef Node *node = NULL if is_last else find_hashed(table, tree, key, hash)
     if node != NULL:
         return node
-    cdef Ref ref = new_node(t, tree, key, random_height(t))
+    cdef Ref ref = new_node(table, tree, key, random_height(table))
     if ref == 0:
         return NULL
-    cdef Ref *bucket = &t.buckets[hash & t.bucket_mask]
-    node = node_at(t, ref)
+    cdef Ref *bucket = &table.buckets[hash & table.bucket_mask]
+    node = node_at(table, ref)
     node.hash = hash
     node.next_in_bucket = bucket[0]
     kv_release(bucket, ref)
     if is_last:
-        link(t, node, t.tails[tree])
+        link(table, node, table.tails[tree])
     else:
-        t.unsorted[t.unsorted_count] = node
-        t.unsorted_count += 1
-        if t.unsorted_count == UNSORTED_MAX:
-            table_sort(t)
+        table.unsorted[table.unsorted_count] = node
+        table.unsorted_count += 1
+        if table.unsorted_count == UNSORTED_MAX:
+            table_sort(table)
     return node
 
 
-cdef Version *table_write(Table *t, int tree, kv_slice key, int size) noexcept nogil:
-    cdef Node *node = find_or_add(t, tree, key)
+cdef Version *table_write(Table *table, int tree, kv_slice key, int size) noexcept nogil:
+    cdef Node *node = find_or_add(table, tree, key)
     if node == NULL:
         return NULL
-    if node.newest > t.header.committed and version_at(t, node.newest).size == size:
-        return version_at(t, node.newest)       # no reader looks at this value yet
-    cdef Ref ref = allocate(t, &t.header.version_bytes, sizeof(Version) + max(size, 0))
+    if node.newest > table.header.committed and version_at(table, node.newest).size == size:
+        return version_at(table, node.newest)       # no reader looks at this value yet
+    cdef Ref ref = allocate(table, &table.header.version_bytes, sizeof(Version) + max(size, 0))
     if ref == 0:
         return NULL
-    version_at(t, ref)[0] = Version(node.newest, size)
+    version_at(table, ref)[0] = Version(node.newest, size)
     kv_release(&node.newest, ref)
-    return version_at(t, ref)
+    return version_at(table, ref)
 
 
-cdef bint table_commit(Table *t, const Commit *commit) noexcept nogil:
-    cdef Ref ref = allocate(t, &t.header.version_bytes, sizeof(Commit))
+cdef bint table_commit(Table *table, const Commit *commit) noexcept nogil:
+    cdef Ref ref = allocate(table, &table.header.version_bytes, sizeof(Commit))
     if ref:
-        table_sort(t)
-        memcpy(<void *>commit_at(t, ref), commit, sizeof(Commit))
-        kv_release(&t.header.committed, ref)
+        table_sort(table)
+        memcpy(<void *>commit_at(table, ref), commit, sizeof(Commit))
+        kv_release(&table.header.committed, ref)
     return ref != 0
 
 
-cdef void table_abort(Table *t) noexcept nogil:
+cdef void table_abort(Table *table) noexcept nogil:
     cdef Node *node
     cdef int tree
-    table_sort(t)
+    table_sort(table)
     for tree in range(TREE_COUNT):
-        node = first_node(t, tree)
+        node = first_node(table, tree)
         while node != NULL:
-            while node.newest > t.header.committed:
-                kv_release(&node.newest, version_at(t, node.newest).older)
-            node = table_next(t, node)
+            while node.newest > table.header.committed:
+                kv_release(&node.newest, version_at(table, node.newest).older)
+            node = table_next(table, node)
 
 
 # --- flushing -------------------------------------------------------------------------------------
@@ -273,16 +275,16 @@ cdef int find_from(const kv_store *ops, void *txn, int tree, kv_slice key) noexc
     return status
 
 
-cdef int write_tree(const Table *t, int tree, const kv_store *ops, void *txn) noexcept nogil:
+cdef int write_tree(const Table *table, int tree, const kv_store *ops, void *txn) noexcept nogil:
     """Writes the newest committed version of each key, in key order."""
-    cdef Ref commit = kv_acquire(&t.header.committed)
-    cdef const Node *node = first_node(t, tree)
+    cdef Ref commit = kv_acquire(&table.header.committed)
+    cdef const Node *node = first_node(table, tree)
     cdef const Version *version
     cdef bint appending = False     # an append needs no search, and fills the pages completely
     cdef int status = ST_OK
     cdef uint8_t *space
     while node != NULL and status != ST_FAILED:
-        version = visible(t, node, commit)
+        version = visible(table, node, commit)
         if version != NULL and version.size >= 0:
             if tree == TREE_REVS and not appending:
                 appending = find_from(ops, txn, tree, key_of(node)) == ST_NOTFOUND
@@ -294,7 +296,7 @@ cdef int write_tree(const Table *t, int tree, const kv_store *ops, void *txn) no
                 status = ops.put(txn, tree, key_of(node), value_of(version))
         elif version != NULL and not appending:
             status = ops.delete(txn, tree, key_of(node))
-        node = table_next(t, node)
+        node = table_next(table, node)
     return status
 
 
@@ -313,7 +315,7 @@ cdef class Memtable:
     """
 
     def __cinit__(self, int fd, uint64_t capacity_bytes=0, uint64_t seed=0):
-        cdef Table *t = &self.table
+        cdef Table *table = &self.table
         cdef int protection = PROT_READ
         assert capacity_bytes <= CAPACITY_BYTES_MAX
         if capacity_bytes:
@@ -326,17 +328,17 @@ cdef class Memtable:
         if address == MAP_FAILED:
             raise OSError(errno, f"can't map a memtable: {os.strerror(errno)}")
         self.mapped_bytes = file.st_size
-        t.header = <Header *>address
+        table.header = <Header *>address
         if capacity_bytes:
-            t.header.capacity_bytes = capacity_bytes
-            t.header.seed = seed
-        t.seed = t.random = t.header.seed
-        t.bucket_mask = bucket_count(t.header.capacity_bytes) - 1
-        t.buckets = <Ref *>(<uint8_t *>address + HEADER_BYTES)
-        t.nodes = <uint8_t *>(t.buckets + t.bucket_mask + 1)
-        t.versions = t.nodes + rounded(t.header.capacity_bytes)
+            table.header.capacity_bytes = capacity_bytes
+            table.header.seed = seed
+        table.seed = table.random = table.header.seed
+        table.bucket_mask = bucket_count(table.header.capacity_bytes) - 1
+        table.buckets = <Ref *>(<uint8_t *>address + HEADER_BYTES)
+        table.nodes = <uint8_t *>(table.buckets + table.bucket_mask + 1)
+        table.versions = table.nodes + rounded(table.header.capacity_bytes)
         if capacity_bytes:
-            add_heads(t)
+            add_heads(table)
 
     def __dealloc__(self):
         if self.mapped_bytes:
@@ -367,13 +369,13 @@ cdef class Memtable:
         txn.check(status)
 
 
-cdef int add_heads(Table *t) except -1:
+cdef int add_heads(Table *table) except -1:
     """Starts each tree's skip list with a node whose empty key is below all others."""
     cdef int tree, level
-    t.limit_bytes = t.header.capacity_bytes
-    t.header.node_bytes = t.header.version_bytes = UNIT_BYTES       # offset 0 means none
+    table.limit_bytes = table.header.capacity_bytes
+    table.header.node_bytes = table.header.version_bytes = UNIT_BYTES       # offset 0 means none
     for tree in range(TREE_COUNT):
-        t.header.heads[tree] = new_node(t, tree, kv_slice(NULL, 0), HEIGHT_MAX)
-        assert t.header.heads[tree], "the capacity is too small"
+        table.header.heads[tree] = new_node(table, tree, kv_slice(NULL, 0), HEIGHT_MAX)
+        assert table.header.heads[tree], "the capacity is too small"
         for level in range(HEIGHT_MAX):
-            t.tails[tree][level] = node_at(t, t.header.heads[tree])
+            table.tails[tree][level] = node_at(table, table.header.heads[tree])

@@ -61,10 +61,10 @@ cdef class ReadTxn:
 
     def get(self, int tree, bytes key not None):
         """Returns the value, or None."""
-        cdef kv_slice val
+        cdef kv_slice value
         self.need()
-        rc = self.check(self.ops.get(self.txn, tree, slice_of(key), &val))
-        return None if rc == ST_NOTFOUND else bytes_of(val)
+        rc = self.check(self.ops.get(self.txn, tree, slice_of(key), &value))
+        return None if rc == ST_NOTFOUND else bytes_of(value)
 
     def entries(self, int tree):
         """Returns the number of entries in a tree."""
@@ -102,13 +102,13 @@ cdef class ReadTxn:
         end_txn(self)
 
 
-cdef void end_txn(ReadTxn t) noexcept:
-    if t.txn != NULL:
-        if t.writes:
-            t.ops.abort(t.txn)
+cdef void end_txn(ReadTxn txn) noexcept:
+    if txn.txn != NULL:
+        if txn.writes:
+            txn.ops.abort(txn.txn)
         else:
-            t.ops.end_read(t.txn)
-        t.txn = NULL
+            txn.ops.end_read(txn.txn)
+        txn.txn = NULL
 
 
 cdef class WriteTxn(ReadTxn):

@@ -97,26 +97,26 @@ cdef cppclass Stream:
     linked_list[Stream *].iterator ready_at
 
 
-cdef inline void list_append(WatcherList *watchers, Watcher *w, int link) noexcept:
-    w.prev[link] = watchers.last
-    w.next[link] = NULL
+cdef inline void list_append(WatcherList *watchers, Watcher *watcher, int link) noexcept:
+    watcher.prev[link] = watchers.last
+    watcher.next[link] = NULL
     if watchers.last != NULL:
-        watchers.last.next[link] = w
+        watchers.last.next[link] = watcher
     else:
-        watchers.first = w
-    watchers.last = w
+        watchers.first = watcher
+    watchers.last = watcher
     watchers.n += 1
 
 
-cdef inline void list_remove(WatcherList *watchers, Watcher *w, int link) noexcept:
-    if w.prev[link] != NULL:
-        w.prev[link].next[link] = w.next[link]
+cdef inline void list_remove(WatcherList *watchers, Watcher *watcher, int link) noexcept:
+    if watcher.prev[link] != NULL:
+        watcher.prev[link].next[link] = watcher.next[link]
     else:
-        watchers.first = w.next[link]
-    if w.next[link] != NULL:
-        w.next[link].prev[link] = w.prev[link]
+        watchers.first = watcher.next[link]
+    if watcher.next[link] != NULL:
+        watcher.next[link].prev[link] = watcher.prev[link]
     else:
-        watchers.last = w.prev[link]
+        watchers.last = watcher.prev[link]
     watchers.n -= 1
 
 

@@ -63,38 +63,38 @@ cdef class WatchHub:
 
     # Called by watch_calls.
     cdef int use(self, RangeReader reader, uint64_t now_us) except -1
-    cdef void close(self, Stream *s) noexcept
-    cdef bytes create(self, Stream *s, WatchReq *q)
-    cdef bint cancel(self, Stream *s, int64_t id) except -1
-    cdef void kill(self, Watcher *w) noexcept
-    cdef int resume(self, Stream *s) except -1
-    cdef int control(self, Stream *s, int64_t revision, int64_t id, bint created, bint canceled,
-                     int64_t compact_revision, bytes reason) except -1
-    cdef bint answer_progress(self, Stream *s) except -1
+    cdef void close(self, Stream *stream) noexcept
+    cdef bytes create(self, Stream *stream, WatchReq *request)
+    cdef bint cancel(self, Stream *stream, int64_t id) except -1
+    cdef void kill(self, Watcher *watcher) noexcept
+    cdef int resume(self, Stream *stream) except -1
+    cdef int control(self, Stream *stream, int64_t revision, int64_t id, bint created,
+                     bint canceled, int64_t compact_revision, bytes reason) except -1
+    cdef bint answer_progress(self, Stream *stream) except -1
     cdef bint run(self) except -1
 
     # Groups.
-    cdef void join(self, Watcher *w, Group *g) noexcept
-    cdef void leave(self, Watcher *w) noexcept
-    cdef int place(self, Watcher *w) except -1
-    cdef void park(self, Watcher *w, int64_t cursor) noexcept
-    cdef void merge(self, Group *g, Group *into) noexcept
-    cdef int end_group(self, Group *g, int64_t compact_revision, bytes reason) except -1
+    cdef void join(self, Watcher *watcher, Group *group) noexcept
+    cdef void leave(self, Watcher *watcher) noexcept
+    cdef int place(self, Watcher *watcher) except -1
+    cdef void park(self, Watcher *watcher, int64_t cursor) noexcept
+    cdef void merge(self, Group *group, Group *into) noexcept
+    cdef int end_group(self, Group *group, int64_t compact_revision, bytes reason) except -1
     # Slices.
     cdef bint head_busy(self) noexcept
     cdef bint start_head(self) except -1
     cdef bint start_lag(self) except -1
     cdef void start_scan(self, int side, int64_t start, int64_t end) noexcept
     cdef int scan(self, uint64_t budget, uint64_t *spent) except? -1 nogil
-    cdef int add_record(self, kv_slice val, int64_t main, uint32_t sub,
+    cdef int add_record(self, kv_slice value, int64_t main, uint32_t sub,
                         uint64_t *spent) except? -1 nogil
     cdef int end_scan(self) except -1
     cdef int fail_slice(self) except -1
     cdef void clear_slice(self) noexcept
     cdef int end_slice(self) except -1
     cdef bint deliver(self, uint64_t budget, uint64_t *spent) except -1
-    cdef int serve(self, Watcher *w, uint64_t *spent) except -1
+    cdef int serve(self, Watcher *watcher, uint64_t *spent) except -1
     # Progress.
     cdef bint synced(self) noexcept
     cdef int tick(self) except -1
-    cdef void schedule(self, Stream *s) noexcept
+    cdef void schedule(self, Stream *stream) noexcept

@@ -77,11 +77,11 @@ cdef enum:
 ctypedef pair[int64_t, Group *] GroupByCursor
 
 
-cdef void free_stream(Stream *s) noexcept:
-    for entry in s.watchers:
+cdef void free_stream(Stream *stream) noexcept:
+    for entry in stream.watchers:
         del entry.second
-    kv_buf_free(&s.inbox)
-    del s
+    kv_buf_free(&stream.inbox)
+    del stream
 
 
 cdef class WatchHub:
@@ -113,13 +113,13 @@ cdef class WatchHub:
         self.head.served = True
 
     def __dealloc__(self):
-        cdef Group *g
+        cdef Group *group
         for stream in self.streams:
             free_stream(stream.second)
         for entry in self.lagging:
             del entry.second
-        for g in self.served:
-            del g
+        for group in self.served:
+            del group
         kv_buf_free(&self.header)
 
     def identify(self, unsigned long long cluster, unsigned long long member):
@@ -167,162 +167,166 @@ cdef class WatchHub:
 
     # --- creating and ending watchers -----------------------------------------------------------
 
-    cdef bytes create(self, Stream *s, WatchReq *q):
-        """Creates a watcher as etcd does and sets q.watch_id. Returns an error or None."""
-        cdef kv_slice end = q.range_end
+    cdef bytes create(self, Stream *stream, WatchReq *request):
+        """Creates a watcher as etcd does and sets request.watch_id. Returns an error or None."""
+        cdef kv_slice end = request.range_end
         cdef int kind = NODE_RANGE if end.n else NODE_KEY
         if end.n == 1 and end.p[0] == 0:
             kind = NODE_FROM
-        if kind == NODE_RANGE and kv_slice_cmp(q.key, end) >= 0:
+        if kind == NODE_RANGE and kv_slice_cmp(request.key, end) >= 0:
             return b"mvcc: watcher range is empty"
-        if q.watch_id and s.watchers.count(q.watch_id):
+        if request.watch_id and stream.watchers.count(request.watch_id):
             return b"mvcc: duplicate watch ID provided on the WatchStream"
         if (self.ids >= self.watchers_max
-                or self.interest_bytes + q.key.n + end.n > self.interest_bytes_max):
+                or self.interest_bytes + request.key.n + end.n > self.interest_bytes_max):
             return b"etcdserver: too many requests"
-        if q.watch_id == 0:
-            while s.watchers.count(s.next_id):
-                s.next_id += 1
-            q.watch_id = s.next_id
-            s.next_id += 1
-        cdef Watcher *w = new Watcher()
-        w.state = DEAD                    # until `place`
-        w.stream = s
-        w.id = q.watch_id
-        s.watchers[w.id] = w
+        if request.watch_id == 0:
+            while stream.watchers.count(stream.next_id):
+                stream.next_id += 1
+            request.watch_id = stream.next_id
+            stream.next_id += 1
+        cdef Watcher *watcher = new Watcher()
+        watcher.state = DEAD                    # until `place`
+        watcher.stream = stream
+        watcher.id = request.watch_id
+        stream.watchers[watcher.id] = watcher
         self.ids += 1
-        w.start = q.start_revision
-        w.first = w.start or self.revision + 1
-        w.flags = ((W_PREV if q.prev_kv else 0) | (W_FRAGMENT if q.fragment else 0)
-                   | (W_STAMPS if q.stamps else 0)
-                   | (W_NOPUT if q.filters & FILTER_NOPUT else 0)
-                   | (W_NODELETE if q.filters & FILTER_NODELETE else 0)
-                   | (W_PROGRESS | W_QUIET if q.progress_notify else 0))
-        w.node = self.index.acquire(q.key, end, kind)
-        self.interest_bytes += w.node.key.n + w.node.end.n
-        self.calls.charge(s.call, WATCHER_BYTES + w.node.key.n + w.node.end.n)
-        if q.prev_kv:
-            w.node.prevs += 1
-        if q.stamps:
-            w.node.stamps += 1
-        s.alive += 1
+        watcher.start = request.start_revision
+        watcher.first = watcher.start or self.revision + 1
+        watcher.flags = ((W_PREV if request.prev_kv else 0)
+                         | (W_FRAGMENT if request.fragment else 0)
+                         | (W_STAMPS if request.stamps else 0)
+                         | (W_NOPUT if request.filters & FILTER_NOPUT else 0)
+                         | (W_NODELETE if request.filters & FILTER_NODELETE else 0)
+                         | (W_PROGRESS | W_QUIET if request.progress_notify else 0))
+        watcher.node = self.index.acquire(request.key, end, kind)
+        self.interest_bytes += watcher.node.key.n + watcher.node.end.n
+        self.calls.charge(stream.call, WATCHER_BYTES + watcher.node.key.n + watcher.node.end.n)
+        if request.prev_kv:
+            watcher.node.prevs += 1
+        if request.stamps:
+            watcher.node.stamps += 1
+        stream.alive += 1
         self.watchers += 1
-        s.start_max = max(s.start_max, w.start)
-        if q.progress_notify:
-            s.progress_n += 1
-            self.schedule(s)
-        self.place(w)
+        stream.start_max = max(stream.start_max, watcher.start)
+        if request.progress_notify:
+            stream.progress_n += 1
+            self.schedule(stream)
+        self.place(watcher)
         return None
 
-    cdef void kill(self, Watcher *w) noexcept:
+    cdef void kill(self, Watcher *watcher) noexcept:
         """Stops a watcher's events. Its id stays in use."""
-        if w.state == DEAD:
+        if watcher.state == DEAD:
             return
-        self.leave(w)
-        cdef int64_t interest_bytes = w.node.key.n + w.node.end.n
+        self.leave(watcher)
+        cdef int64_t interest_bytes = watcher.node.key.n + watcher.node.end.n
         self.interest_bytes -= interest_bytes
-        self.calls.charge(w.stream.call, -(WATCHER_BYTES + interest_bytes))
-        if w.flags & W_PREV:
-            w.node.prevs -= 1
-        if w.flags & W_STAMPS:
-            w.node.stamps -= 1
-        self.index.release(w.node)
-        w.stream.alive -= 1
+        self.calls.charge(watcher.stream.call, -(WATCHER_BYTES + interest_bytes))
+        if watcher.flags & W_PREV:
+            watcher.node.prevs -= 1
+        if watcher.flags & W_STAMPS:
+            watcher.node.stamps -= 1
+        self.index.release(watcher.node)
+        watcher.stream.alive -= 1
         self.watchers -= 1
-        if w.flags & W_PROGRESS:
-            w.stream.progress_n -= 1
+        if watcher.flags & W_PROGRESS:
+            watcher.stream.progress_n -= 1
 
-    cdef bint cancel(self, Stream *s, int64_t id) except -1:
+    cdef bint cancel(self, Stream *stream, int64_t id) except -1:
         """Frees a watcher at its client's request. Returns False if it does not exist."""
-        if not s.watchers.count(id):
+        if not stream.watchers.count(id):
             return False
-        cdef Watcher *w = s.watchers[id]
-        self.kill(w)
-        s.watchers.erase(id)
+        cdef Watcher *watcher = stream.watchers[id]
+        self.kill(watcher)
+        stream.watchers.erase(id)
         self.ids -= 1
-        del w
+        del watcher
         return True
 
-    cdef void close(self, Stream *s) noexcept:
+    cdef void close(self, Stream *stream) noexcept:
         """Frees a stream and its watchers."""
-        for entry in s.watchers:
+        for entry in stream.watchers:
             self.kill(entry.second)
-        self.ids -= s.watchers.size()
-        self.streams.erase(s.call.number)
-        free_stream(s)
+        self.ids -= stream.watchers.size()
+        self.streams.erase(stream.call.number)
+        free_stream(stream)
 
     # --- groups ---------------------------------------------------------------------------------
 
-    cdef void join(self, Watcher *w, Group *g) noexcept:
+    cdef void join(self, Watcher *watcher, Group *group) noexcept:
         """Moves a watcher into a group."""
-        self.leave(w)
-        w.group = g
-        w.state = AT_HEAD if g == &self.head else AT_LAG
-        list_append(&g.watchers, w, IN_GROUP)
-        list_append(&w.node.watchers[w.state], w, IN_NODE)
-        if w.state == AT_HEAD:
-            w.stream.at_head += 1
+        self.leave(watcher)
+        watcher.group = group
+        watcher.state = AT_HEAD if group == &self.head else AT_LAG
+        list_append(&group.watchers, watcher, IN_GROUP)
+        list_append(&watcher.node.watchers[watcher.state], watcher, IN_NODE)
+        if watcher.state == AT_HEAD:
+            watcher.stream.at_head += 1
 
-    cdef void leave(self, Watcher *w) noexcept:
+    cdef void leave(self, Watcher *watcher) noexcept:
         """Removes a watcher from all lists, which leaves it DEAD."""
-        if self.next_watcher == w:
-            self.next_watcher = w.next[IN_NODE]
-        if w.state == PARKED:
-            list_remove(&w.stream.parked, w, IN_GROUP)
-        elif w.state != DEAD:
-            list_remove(&w.group.watchers, w, IN_GROUP)
-            list_remove(&w.node.watchers[w.state], w, IN_NODE)
-        if w.state == AT_HEAD:
-            w.stream.at_head -= 1
-        w.state = DEAD
+        if self.next_watcher == watcher:
+            self.next_watcher = watcher.next[IN_NODE]
+        if watcher.state == PARKED:
+            list_remove(&watcher.stream.parked, watcher, IN_GROUP)
+        elif watcher.state != DEAD:
+            list_remove(&watcher.group.watchers, watcher, IN_GROUP)
+            list_remove(&watcher.node.watchers[watcher.state], watcher, IN_NODE)
+        if watcher.state == AT_HEAD:
+            watcher.stream.at_head -= 1
+        watcher.state = DEAD
 
-    cdef void park(self, Watcher *w, int64_t cursor) noexcept:
-        self.leave(w)
-        w.state = PARKED
-        w.first = cursor
-        list_append(&w.stream.parked, w, IN_GROUP)
+    cdef void park(self, Watcher *watcher, int64_t cursor) noexcept:
+        self.leave(watcher)
+        watcher.state = PARKED
+        watcher.first = cursor
+        list_append(&watcher.stream.parked, watcher, IN_GROUP)
 
-    cdef int resume(self, Stream *s) except -1:
+    cdef int resume(self, Stream *stream) except -1:
         """Resumes the parked watchers of a stream."""
-        while s.parked.n:
-            self.place(s.parked.first)
+        while stream.parked.n:
+            self.place(stream.parked.first)
         return 0
 
-    cdef int place(self, Watcher *w) except -1:
+    cdef int place(self, Watcher *watcher) except -1:
         """Moves a watcher to the head, or to a lagging group if the head is past its `first`."""
-        cdef Group *g = &self.head
-        if w.first < (self.end if self.head_busy() else self.head.cursor):
+        cdef Group *group = &self.head
+        if watcher.first < (self.end if self.head_busy() else self.head.cursor):
             # Reuse the newest group with this cursor, unless that would break invariant 2.
-            after = self.lagging.upper_bound(w.first)
-            g = dereference(predecrement(after)).second if after != self.lagging.begin() else NULL
-            if g == NULL or g.cursor != w.first or (self.phase != IDLE and g.stamp != self.stamp):
-                g = new Group()
-                g.cursor = w.first
-                g.stamp = self.stamp
-                self.lagging.insert(GroupByCursor(g.cursor, g))
-        self.join(w, g)
+            after = self.lagging.upper_bound(watcher.first)
+            group = (dereference(predecrement(after)).second if after != self.lagging.begin()
+                     else NULL)
+            if (group == NULL or group.cursor != watcher.first
+                    or (self.phase != IDLE and group.stamp != self.stamp)):
+                group = new Group()
+                group.cursor = watcher.first
+                group.stamp = self.stamp
+                self.lagging.insert(GroupByCursor(group.cursor, group))
+        self.join(watcher, group)
         return 0
 
-    cdef void merge(self, Group *g, Group *into) noexcept:
-        """Moves all watchers of `g` into another group, and frees `g`."""
-        cdef Watcher *w
-        while g.watchers.n:
-            w = g.watchers.first
-            w.first = max(w.first, g.cursor)
-            self.join(w, into)
-        del g
+    cdef void merge(self, Group *group, Group *into) noexcept:
+        """Moves all watchers of `group` into another group, and frees `group`."""
+        cdef Watcher *watcher
+        while group.watchers.n:
+            watcher = group.watchers.first
+            watcher.first = max(watcher.first, group.cursor)
+            self.join(watcher, into)
+        del group
 
-    cdef int end_group(self, Group *g, int64_t compact_revision, bytes reason) except -1:
+    cdef int end_group(self, Group *group, int64_t compact_revision, bytes reason) except -1:
         """Cancels the watchers of a group whose history is compacted or corrupt."""
-        cdef Watcher *w
-        cdef Watcher *rest = g.watchers.first
+        cdef Watcher *watcher
+        cdef Watcher *rest = group.watchers.first
         while rest != NULL:
-            w, rest = rest, rest.next[IN_GROUP]
+            watcher, rest = rest, rest.next[IN_GROUP]
             # A watcher at the head may be waiting for a revision that the compaction has spared.
-            if not compact_revision or w.first < compact_revision:
-                self.kill(w)
+            if not compact_revision or watcher.first < compact_revision:
+                self.kill(watcher)
                 # Like etcd, send no revision in the header.
-                self.control(w.stream, revision=0, id=w.id, created=False, canceled=True, compact_revision=compact_revision, reason=reason)
+                self.control(watcher.stream, revision=0, id=watcher.id, created=False,
+                             canceled=True, compact_revision=compact_revision, reason=reason)
         return 0
 
     # --- a slice: reading -----------------------------------------------------------------------
@@ -353,43 +357,43 @@ cdef class WatchHub:
 
     cdef bint start_lag(self) except -1:
         """Starts a slice at the lowest lagging cursor. Returns False if no watcher needs one."""
-        cdef Group *g
-        cdef Watcher *w
+        cdef Group *group
+        cdef Watcher *watcher
         cdef Watcher *rest
         while not self.lagging.empty():
-            g = dereference(self.lagging.begin()).second
-            if g.cursor < self.head.cursor:
-                if g.cursor < self.compacted:
-                    self.end_group(g, self.compacted, b"")
-                rest = g.watchers.first
+            group = dereference(self.lagging.begin()).second
+            if group.cursor < self.head.cursor:
+                if group.cursor < self.compacted:
+                    self.end_group(group, self.compacted, b"")
+                rest = group.watchers.first
                 while rest != NULL:
-                    w, rest = rest, rest.next[IN_GROUP]
-                    if self.calls.space(w.stream.call) <= 0:
-                        self.park(w, g.cursor)
-                if g.watchers.n:
-                    self.start_scan(AT_LAG, g.cursor, self.head.cursor)
+                    watcher, rest = rest, rest.next[IN_GROUP]
+                    if self.calls.space(watcher.stream.call) <= 0:
+                        self.park(watcher, group.cursor)
+                if group.watchers.n:
+                    self.start_scan(AT_LAG, group.cursor, self.head.cursor)
                     return True
             # The group is empty or has caught up.
             self.lagging.erase(self.lagging.begin())
-            self.merge(g, &self.head)
+            self.merge(group, &self.head)
         return False
 
     cdef int scan(self, uint64_t budget, uint64_t *spent) except? -1 nogil:
         """Reads until the slice is full. Returns REC_*, or SCAN_MORE inside a large revision."""
         cdef const kv_store *ops = &self.reader.store.ops
         cdef uint8_t seek[REC_KEY_BYTES]
-        cdef kv_slice key, val
+        cdef kv_slice key, value
         cdef uint64_t main, counted = work_done()
         cdef uint32_t sub, chunk
-        cdef void *cur
+        cdef void *cursor
         cdef bint full
-        cdef int st, rc = REC_OK
+        cdef int status, rc = REC_OK
         cdef int64_t reading = self.scan_main if self.scan_sub else 0
-        if ops.cursor_open(self.reader.txn, TREE_REVS, &cur) != ST_OK:
+        if ops.cursor_open(self.reader.txn, TREE_REVS, &cursor) != ST_OK:
             return REC_FAILED
-        st = ops.cursor_seek(cur, record_key(seek, self.scan_main, self.scan_sub, 0),
-                             kv_slice(NULL, 0), &key, &val)
-        while st == ST_OK:
+        status = ops.cursor_seek(cursor, record_key(seek, self.scan_main, self.scan_sub, 0),
+                                 kv_slice(NULL, 0), &key, &value)
+        while status == ST_OK:
             rc = decode_record_key(key, &main, &sub, &chunk)
             if rc != REC_OK or <int64_t> main >= self.end:
                 break
@@ -406,28 +410,28 @@ cdef class WatchHub:
                     self.scan_sub = sub
                     rc = SCAN_MORE
                     break
-                rc = self.add_record(val, reading, sub, spent)
+                rc = self.add_record(value, reading, sub, spent)
                 if rc != REC_OK:
                     break
             spent[0] += WORK_RECORD + work_done() - counted
             counted = work_done()
-            st = ops.cursor_next(cur, &key, &val)
-        ops.cursor_close(cur)
+            status = ops.cursor_next(cursor, &key, &value)
+        ops.cursor_close(cursor)
         self.slice_spent += spent[0]
-        if st != ST_OK and st != ST_NOTFOUND:
+        if status != ST_OK and status != ST_NOTFOUND:
             return REC_FAILED
         if rc == REC_OK and self.slice.bytes.err:
             return REC_NOMEM
         return rc
 
-    cdef int add_record(self, kv_slice val, int64_t main, uint32_t sub,
+    cdef int add_record(self, kv_slice value, int64_t main, uint32_t sub,
                         uint64_t *spent) except? -1 nogil:
         """Adds a record to the slice as an event if it has watchers. Returns REC_*."""
         cdef Record rec
         cdef kv_slice key
         cdef size_t before = self.slice.bytes.n
         cdef bint wanted = False, prevs = False, stamps = False
-        cdef int rc = decode_record(val, <uint64_t> main, sub, &rec)
+        cdef int rc = decode_record(value, <uint64_t> main, sub, &rec)
         if rc == REC_OK:
             rc = key_of_kv(rec.kv, &key)
         if rc != REC_OK:
@@ -448,13 +452,13 @@ cdef class WatchHub:
 
     cdef int end_scan(self) except -1:
         """Selects the groups that the slice serves, and switches from reading to sending."""
-        cdef Group *g
+        cdef Group *group
         at = self.lagging.begin()
         while self.side == AT_LAG and at != self.lagging.end() and dereference(at).first < self.end:
-            g = dereference(at).second
-            if g.stamp < self.stamp:
-                g.served = True
-                self.served.push_back(g)
+            group = dereference(at).second
+            if group.stamp < self.stamp:
+                group.served = True
+                self.served.push_back(group)
                 at = self.lagging.erase(at)
             else:
                 preincrement(at)
@@ -490,12 +494,12 @@ cdef class WatchHub:
             self.head.cursor = self.end
         elif not self.served.empty():
             largest = self.served[0]
-            for g in self.served:
-                if g.watchers.n > largest.watchers.n:
-                    largest = g
-            for g in self.served:
-                if g != largest:
-                    self.merge(g, largest)
+            for group in self.served:
+                if group.watchers.n > largest.watchers.n:
+                    largest = group
+            for group in self.served:
+                if group != largest:
+                    self.merge(group, largest)
             self.served.clear()
             largest.cursor = self.end
             largest.served = False
@@ -510,45 +514,46 @@ cdef class WatchHub:
 
     cdef bint deliver(self, uint64_t budget, uint64_t *spent) except -1:
         """Serves the watchers of the touched nodes. Returns False if the budget ran out first."""
-        cdef Watcher *w
+        cdef Watcher *watcher
         while self.next_watcher != NULL or self.next_node < self.slice.touched.size():
-            w = self.next_watcher
-            if w == NULL:
+            watcher = self.next_watcher
+            if watcher == NULL:
                 self.next_watcher = self.slice.touched[self.next_node].watchers[self.side].first
                 self.next_node += 1
             elif spent[0] >= budget:
                 return False
             else:
-                self.next_watcher = w.next[IN_NODE]
+                self.next_watcher = watcher.next[IN_NODE]
                 spent[0] += 1
-                if w.group.served:
-                    self.serve(w, spent)
+                if watcher.group.served:
+                    self.serve(watcher, spent)
         return True
 
-    cdef int serve(self, Watcher *w, uint64_t *spent) except -1:
+    cdef int serve(self, Watcher *watcher, uint64_t *spent) except -1:
         """Sends a watcher all of its events in the slice, or parks it and sends none."""
-        cdef int64_t since = max(w.group.cursor, w.first)
-        cdef uint32_t hit = self.slice.first_hit(w.node, since, spent)
+        cdef int64_t since = max(watcher.group.cursor, watcher.first)
+        cdef uint32_t hit = self.slice.first_hit(watcher.node, since, spent)
         if hit == NO_HIT:
             return 0
         self.header.n = self.header_n
-        put_int_field(&self.header, TAG_WATCH_RESPONSE_WATCH_ID, <uint64_t> w.id)
+        put_int_field(&self.header, TAG_WATCH_RESPONSE_WATCH_ID, <uint64_t> watcher.id)
         cdef size_t head_n = self.header.n
-        cdef Response *r = self.slice.response(hit, w.flags, head_n, spent)
-        if r.parts.empty():
+        cdef Response *response = self.slice.response(hit, watcher.flags, head_n, spent)
+        if response.parts.empty():
             return 0
-        if self.calls.space(w.stream.call) <= 0:
-            self.park(w, since)
+        if self.calls.space(watcher.stream.call) <= 0:
+            self.park(watcher, since)
             return 0
-        put_int_field(&self.header, TAG_WATCH_RESPONSE_FRAGMENT, r.parts.size() > 1)    # all parts but the last are fragments
+        # All parts but the last are fragments.
+        put_int_field(&self.header, TAG_WATCH_RESPONSE_FRAGMENT, response.parts.size() > 1)
         if self.header.err:
             raise MemoryError
-        for part in r.parts:
-            self.calls.send_tail(w.stream.call, self.header.p,
-                                 head_n if part == r.parts.back() else self.header.n, part)
-        w.flags &= <uint8_t> ~W_QUIET
-        self.events_sent += r.events
-        spent[0] += WORK_SEND * r.parts.size()
+        for part in response.parts:
+            self.calls.send_tail(watcher.stream.call, self.header.p,
+                                 head_n if part == response.parts.back() else self.header.n, part)
+        watcher.flags &= <uint8_t> ~W_QUIET
+        self.events_sent += response.events
+        spent[0] += WORK_SEND * response.parts.size()
         return 0
 
     # --- a turn ---------------------------------------------------------------------------------
@@ -592,63 +597,65 @@ cdef class WatchHub:
 
     # --- control responses and progress ---------------------------------------------------------
 
-    cdef int control(self, Stream *s, int64_t revision, int64_t id, bint created, bint canceled,
-                     int64_t compact_revision, bytes reason) except -1:
+    cdef int control(self, Stream *stream, int64_t revision, int64_t id, bint created,
+                     bint canceled, int64_t compact_revision, bytes reason) except -1:
         """Sends a response without events."""
         cdef WatchHead head = WatchHead(
             id, created, canceled, compact_revision, slice_of(reason), False)
         self.identity.revision = revision
-        put_watch_head(self.calls.begin_message(s.call), &self.identity, &head)
-        return self.calls.end_message(s.call)
+        put_watch_head(self.calls.begin_message(stream.call), &self.identity, &head)
+        return self.calls.end_message(stream.call)
 
     cdef bint synced(self) noexcept:
         """Whether the watchers at the head have been sent everything in this turn's snapshot."""
         return self.head.cursor == self.revision + 1 and not self.head_busy()
 
-    cdef bint answer_progress(self, Stream *s) except -1:
+    cdef bint answer_progress(self, Stream *stream) except -1:
         """Handles a WatchProgressRequest. Returns False if it has to wait.
 
         Like etcd, this drops the request if the stream has no watcher or one that starts at a
         future revision.
         """
-        if s.alive == 0:
+        if stream.alive == 0:
             return True
-        if not self.synced() or s.at_head < s.alive or self.calls.space(s.call) <= 0:
+        if not self.synced() or stream.at_head < stream.alive or self.calls.space(stream.call) <= 0:
             return False
-        if s.start_max > self.revision:
-            for entry in s.watchers:
+        if stream.start_max > self.revision:
+            for entry in stream.watchers:
                 if entry.second.state == AT_HEAD and entry.second.start > self.revision:
                     return True
-        self.control(s, self.revision, id=-1, created=False, canceled=False, compact_revision=0, reason=b"")
+        self.control(stream, self.revision, id=-1, created=False, canceled=False,
+                     compact_revision=0, reason=b"")
         return True
 
-    cdef void schedule(self, Stream *s) noexcept:
+    cdef void schedule(self, Stream *stream) noexcept:
         """Makes sure that the stream has a progress tick. Up to 10% jitter spreads the ticks."""
-        if s.due_us == 0:
-            s.due_us = (self.now_us + self.progress_us
-                        + xorshift(&self.random) % (self.progress_us // 10 + 1))
-        self.next_due = min(self.next_due, s.due_us)
+        if stream.due_us == 0:
+            stream.due_us = (self.now_us + self.progress_us
+                             + xorshift(&self.random) % (self.progress_us // 10 + 1))
+        self.next_due = min(self.next_due, stream.due_us)
 
     cdef int tick(self) except -1:
         """Sends progress to the progress_notify watchers that had no event since the last tick."""
-        cdef Stream *s
-        cdef Watcher *w
+        cdef Stream *stream
+        cdef Watcher *watcher
         if self.now_us < self.next_due or not self.synced():
             return 0
         self.next_due = UINT64_MAX
         for numbered in self.streams:
-            s = numbered.second
-            if s.progress_n == 0:
-                s.due_us = 0
+            stream = numbered.second
+            if stream.progress_n == 0:
+                stream.due_us = 0
                 continue
-            if s.due_us <= self.now_us:
-                s.due_us = 0
-                for entry in s.watchers:
-                    w = entry.second
-                    if w.flags & W_PROGRESS and w.state == AT_HEAD:
-                        if (w.flags & W_QUIET and w.start <= self.revision
-                                and self.calls.space(s.call) > 0):
-                            self.control(s, self.revision, w.id, created=False, canceled=False, compact_revision=0, reason=b"")
-                        w.flags |= W_QUIET
-            self.schedule(s)
+            if stream.due_us <= self.now_us:
+                stream.due_us = 0
+                for entry in stream.watchers:
+                    watcher = entry.second
+                    if watcher.flags & W_PROGRESS and watcher.state == AT_HEAD:
+                        if (watcher.flags & W_QUIET and watcher.start <= self.revision
+                                and self.calls.space(stream.call) > 0):
+                            self.control(stream, self.revision, watcher.id, created=False,
+                                         canceled=False, compact_revision=0, reason=b"")
+                        watcher.flags |= W_QUIET
+            self.schedule(stream)
         return 0

@@ -56,27 +56,27 @@ cdef inline bint ends_after(const Node *node, kv_slice key) noexcept nogil:
     return node.kind == NODE_FROM or kv_slice_cmp(key, node.end) < 0
 
 
-cdef inline void set_far(Node *t) noexcept nogil:
-    t.far = t
-    if t.left != NULL and end_cmp(t.left.far, t.far) > 0:
-        t.far = t.left.far
-    if t.right != NULL and end_cmp(t.right.far, t.far) > 0:
-        t.far = t.right.far
+cdef inline void set_far(Node *node) noexcept nogil:
+    node.far = node
+    if node.left != NULL and end_cmp(node.left.far, node.far) > 0:
+        node.far = node.left.far
+    if node.right != NULL and end_cmp(node.right.far, node.far) > 0:
+        node.far = node.right.far
 
 
-cdef void split(Node *t, const Node *at, Node **low, Node **high) noexcept nogil:
+cdef void split(Node *node, const Node *at, Node **low, Node **high) noexcept nogil:
     """Splits t, which does not contain `at`, into the nodes before and after `at`."""
-    if t == NULL:
+    if node == NULL:
         low[0] = NULL
         high[0] = NULL
         return
-    if node_cmp(t, at) < 0:
-        split(t.right, at, &t.right, high)
-        low[0] = t
+    if node_cmp(node, at) < 0:
+        split(node.right, at, &node.right, high)
+        low[0] = node
     else:
-        split(t.left, at, low, &t.left)
-        high[0] = t
-    set_far(t)
+        split(node.left, at, low, &node.left)
+        high[0] = node
+    set_far(node)
 
 
 cdef Node *merge(Node *low, Node *high) noexcept nogil:
@@ -93,51 +93,51 @@ cdef Node *merge(Node *low, Node *high) noexcept nogil:
     return high
 
 
-cdef Node *insert(Node *t, Node *node) noexcept nogil:
-    if t == NULL or node.priority > t.priority:
-        split(t, node, &node.left, &node.right)
+cdef Node *insert(Node *tree, Node *node) noexcept nogil:
+    if tree == NULL or node.priority > tree.priority:
+        split(tree, node, &node.left, &node.right)
         set_far(node)
         return node
-    if node_cmp(node, t) < 0:
-        t.left = insert(t.left, node)
+    if node_cmp(node, tree) < 0:
+        tree.left = insert(tree.left, node)
     else:
-        t.right = insert(t.right, node)
-    set_far(t)
-    return t
+        tree.right = insert(tree.right, node)
+    set_far(tree)
+    return tree
 
 
-cdef Node *remove(Node *t, Node *node) noexcept nogil:
-    if t == NULL:
+cdef Node *remove(Node *tree, Node *node) noexcept nogil:
+    if tree == NULL:
         return NULL
-    if t == node:
-        return merge(t.left, t.right)
-    if node_cmp(node, t) < 0:
-        t.left = remove(t.left, node)
+    if tree == node:
+        return merge(tree.left, tree.right)
+    if node_cmp(node, tree) < 0:
+        tree.left = remove(tree.left, node)
     else:
-        t.right = remove(t.right, node)
-    set_far(t)
-    return t
+        tree.right = remove(tree.right, node)
+    set_far(tree)
+    return tree
 
 
-cdef int stab(Node *t, kv_slice key, vector[Node *] &found) except -1 nogil:
+cdef int stab(Node *node, kv_slice key, vector[Node *] &found) except -1 nogil:
     """Appends the intervals in t that contain `key`."""
-    while t != NULL and ends_after(t.far, key):
-        stab(t.left, key, found)
-        if kv_slice_cmp(t.key, key) > 0:
+    while node != NULL and ends_after(node.far, key):
+        stab(node.left, key, found)
+        if kv_slice_cmp(node.key, key) > 0:
             break
-        if ends_after(t, key):
-            found.push_back(t)
-        t = t.right
+        if ends_after(node, key):
+            found.push_back(node)
+        node = node.right
     return 0
 
 
-cdef void free_nodes(Node *t) noexcept:
+cdef void free_nodes(Node *node) noexcept:
     """Frees a tree or a hash chain."""
-    if t != NULL:
-        free_nodes(t.left)
-        free_nodes(t.right)
-        free_nodes(t.chain)
-        free(t)
+    if node != NULL:
+        free_nodes(node.left)
+        free_nodes(node.right)
+        free_nodes(node.chain)
+        free(node)
 
 
 # --- the index ----------------------------------------------------------------------------------

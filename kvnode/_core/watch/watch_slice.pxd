@@ -76,7 +76,7 @@ cdef class Slice:
     cdef Response *response(self, uint32_t hit, uint8_t flags, size_t head_n,
                             uint64_t *spent) except NULL
     cdef size_t select(self, uint32_t *hit, uint8_t flags, size_t head_n, uint64_t *spent) except? 0
-    cdef Span encoding(self, const Event *e, uint8_t flags) noexcept
+    cdef Span encoding(self, const Event *event, uint8_t flags) noexcept
     cdef bint lacks_stamp(self, const Version *version) noexcept
     cdef void copy_version(self, const Version *version) noexcept
     cdef Shared *join(self, size_t n) except NULL

@@ -39,11 +39,11 @@ cdef enum:
     SPARE_HITS = 1 << 20
 
 
-cdef void clear_response(Response *r) noexcept:
-    for part in r.parts:
+cdef void clear_response(Response *response) noexcept:
+    for part in response.parts:
         shared_drop(part)
-    r.parts.clear()
-    r.cached = False
+    response.parts.clear()
+    response.cached = False
 
 
 cdef Span encode_event(kv_buf *out, bint deleted, kv_slice kv, kv_slice prev) noexcept nogil:
@@ -212,39 +212,40 @@ cdef class Slice:
         `head_n` is the size of the fields before the events. The result is valid until the next
         call.
         """
-        cdef Response *r = &self.responses[flags % W_VARIANTS]
-        if r.cached and r.start == hit and (r.head_n == head_n or not flags & W_FRAGMENT):
-            return r
-        clear_response(r)
-        r.start = hit
-        r.head_n = head_n
-        r.events = 0
+        cdef Response *response = &self.responses[flags % W_VARIANTS]
+        if (response.cached and response.start == hit
+                and (response.head_n == head_n or not flags & W_FRAGMENT)):
+            return response
+        clear_response(response)
+        response.start = hit
+        response.head_n = head_n
+        response.events = 0
         cdef size_t size = self.select(&hit, flags, head_n, spent)
         if hit != NO_HIT:                 # it needs fragments, which have one more field
-            hit = r.start
+            hit = response.start
             head_n += 2
             size = self.select(&hit, flags, head_n, spent)
         while size:
-            r.parts.push_back(self.join(size))
-            r.events += self.selected.size()
+            response.parts.push_back(self.join(size))
+            response.events += self.selected.size()
             spent[0] += size // WORK_BYTES
             size = self.select(&hit, flags, head_n, spent)
-        r.cached = True
-        return r
+        response.cached = True
+        return response
 
     cdef size_t select(self, uint32_t *hit, uint8_t flags, size_t head_n,
                        uint64_t *spent) except? 0:
         """Selects the events of one message, and moves *hit past them. Returns their bytes."""
         cdef size_t size = 0
-        cdef Event *e
+        cdef Event *event
         cdef Span span
         self.message += 1
         self.selected.clear()
         self.bytes.n = self.read_bytes
         while hit[0] != NO_HIT:
-            e = &self.events[self.hits[hit[0]].event]
-            if not flags & (W_NODELETE if e.deleted else W_NOPUT):
-                span = self.encoding(e, flags)
+            event = &self.events[self.hits[hit[0]].event]
+            if not flags & (W_NODELETE if event.deleted else W_NOPUT):
+                span = self.encoding(event, flags)
                 if self.bytes.err or self.stamped.err:
                     raise MemoryError
                 if flags & W_FRAGMENT and size and head_n + size + span.n >= self.fragment_bytes:
@@ -256,18 +257,18 @@ cdef class Slice:
             hit[0] = self.hits[hit[0]].next
         return size
 
-    cdef Span encoding(self, const Event *e, uint8_t flags) noexcept:
+    cdef Span encoding(self, const Event *event, uint8_t flags) noexcept:
         """Returns an event for the current message. If it adds a stamp, it is encoded again."""
-        cdef const Version *last = &e.prev if flags & W_PREV else &e.kv
-        if not (flags & W_STAMPS and (self.lacks_stamp(&e.kv) or self.lacks_stamp(last))):
+        cdef const Version *last = &event.prev if flags & W_PREV else &event.kv
+        if not (flags & W_STAMPS and (self.lacks_stamp(&event.kv) or self.lacks_stamp(last))):
             return last.event
         cdef kv_buf *both = &self.stamped
         kv_buf_clear(both)
-        self.copy_version(&e.kv)
+        self.copy_version(&event.kv)
         cdef size_t n = both.n
         if flags & W_PREV:
-            self.copy_version(&e.prev)
-        return encode_event(&self.bytes, e.deleted, kv_slice(both.p, n),
+            self.copy_version(&event.prev)
+        return encode_event(&self.bytes, event.deleted, kv_slice(both.p, n),
                             kv_slice(both.p + n, both.n - n))
 
     cdef bint lacks_stamp(self, const Version *version) noexcept:
@@ -286,8 +287,8 @@ cdef class Slice:
     cdef Shared *join(self, size_t n) except NULL:
         """Concatenates the selected events, which are n bytes long."""
         cdef Shared *part = shared_new(n)
-        cdef uint8_t *d = part.data
+        cdef uint8_t *dst = part.data
         for span in self.selected:
-            memcpy(d, self.bytes.p + span.at, span.n)
-            d += span.n
+            memcpy(dst, self.bytes.p + span.at, span.n)
+            dst += span.n
         return part
