@@ -122,8 +122,8 @@ cdef inline int alarm_code(const Executor *executor, bint writes) noexcept nogil
 cdef int do_put(Executor *executor, kv_slice body, kv_buf *out) except -1 nogil:
     cdef PutReq request
     cdef uint64_t stored = 0
-    cdef int code = (decode_put(body.p, body.n, &request)
-                     or check_put(&request) or alarm_code(executor, writes=True)
+    cdef int code = (decode_put(body.p, body.n, &request) or check_put(&request)
+                     or alarm_code(executor, writes=True)
                      or admit_put(&executor.writer, &executor.budget, &request, &stored)
                      or charge_space(&executor.budget, stored))
     if code == CODE_OK:
@@ -281,8 +281,9 @@ cdef int change_alarm(Executor *executor, const AlarmReq *request, uint32_t flag
     cdef Alarm *alarms = <Alarm *>executor.alarms.p
     cdef Alarm new = Alarm(request.member_id, request.alarm, flags)
     cdef size_t i = 0, n = executor.alarms.n // sizeof(Alarm)
-    while i < n and (alarms[i].alarm < request.alarm or (alarms[i].alarm == request.alarm
-                                                         and alarms[i].member < request.member_id)):
+    while i < n and (
+            alarms[i].alarm < request.alarm
+            or (alarms[i].alarm == request.alarm and alarms[i].member < request.member_id)):
         i += 1
     cdef bint active = (i < n and alarms[i].alarm == request.alarm
                         and alarms[i].member == request.member_id)
@@ -463,8 +464,9 @@ cdef int exec_request(Executor *executor, const Request *request, uint32_t user,
     cdef size_t at = out.n if out != NULL else 0
     cdef int code = CODE_OK
     reset_work(&executor.budget)
-    executor.writer.signature = Signature(executor.clock_ms, user if grants_on(&executor.grants)
-                                          else 0, request.author, kv_slice(NULL, 0))
+    executor.writer.signature = Signature(
+        executor.clock_ms, user if grants_on(&executor.grants) else 0, request.author,
+        kv_slice(NULL, 0))
     if executor.no_space:
         must(replace_new_author(executor.writer.ops, executor.writer.txn,
                                 &executor.writer.signature.author))
