@@ -104,7 +104,7 @@ def parse_lease(int kind, bytes body not None):
     """Returns (id, ttl, keys), or [(id, remaining)] for checkpoints. Errors: ValueError."""
     cdef lease_messages.LeaseCheckpoint point
     cdef lease_messages.LeaseReq req
-    cdef kv_rd r = fields_of(body, len(body)).r
+    cdef kv_rd r = fields_of(body, len(body)).reader
     decoder = (lease_messages.decode_lease_grant if kind == KIND_LEASE_GRANT
                else lease_messages.decode_lease)
     if kind == KIND_LEASE_CHECKPOINT:

@@ -121,8 +121,9 @@ cdef void add_ops(Shape *shape, const Op *ops, size_t n) noexcept nogil:
         elif ops[i].kind == OP_RANGE:
             if ops[i].body.range_req.range_end.n != 0:
                 shape.scans += 1
-            shape.serializable += ops[i].body.range_req.serializable
-            if not ops[i].body.range_req.serializable:
+            if ops[i].body.range_req.serializable:
+                shape.serializable += 1
+            else:
                 shape.linearizable += 1
         elif ops[i].kind == OP_TXN:
             shape.linearizable += 1
