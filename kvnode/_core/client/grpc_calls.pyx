@@ -84,12 +84,12 @@ cdef class Call:
         if self.sent == self.out.n:
             kv_buf_clear(&self.out)
             self.sent = 0
-        cdef uint8_t *d = kv_buf_grow(&self.out, PREFIX_BYTES + n)
-        if d == NULL:
+        cdef uint8_t *dst = kv_buf_grow(&self.out, PREFIX_BYTES + n)
+        if dst == NULL:
             raise MemoryError
-        d[0] = 0
-        kv_store_be32(d + 1, <uint32_t> n)
-        memcpy(d + PREFIX_BYTES, PyBytes_AS_STRING(body), n)
+        dst[0] = 0
+        kv_store_be32(dst + 1, <uint32_t> n)
+        memcpy(dst + PREFIX_BYTES, PyBytes_AS_STRING(body), n)
         self.last = last
         if self.deferred and self.id:
             self.deferred = False
@@ -376,9 +376,11 @@ cdef class GrpcCalls:
 
     cdef int close(self, Call call, uint32_t code) except -1:
         """Reports the final status of a closed stream. `code` is nonzero if it was reset."""
-        status, payload = call.status, call.text or b""
+        status = call.status
+        payload = call.text or b""
         if code == NGHTTP2_REFUSED_STREAM or not call.headers_sent:
-            status, payload = UNPROCESSED, b"the server accepts no more calls on this connection"
+            status = UNPROCESSED
+            payload = b"the server accepts no more calls on this connection"
         elif status == STATUS_NONE:
             status = LOST
             if call.http_status != 200 and call.http_status:
@@ -388,6 +390,7 @@ cdef class GrpcCalls:
         elif status == 0 and call.unary:
             payload = call.response
             if payload is None:
-                status, payload = LOST, b"the server reported success but sent no response"
+                status = LOST
+                payload = b"the server reported success but sent no response"
         self.events.append((call.waiter, status, payload))
         self.remove(call)

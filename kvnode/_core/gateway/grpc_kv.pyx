@@ -15,6 +15,7 @@ from libc.stdint cimport uint8_t, uint64_t
 from kvnode._core.bytes.buf cimport (
     kv_buf, kv_get_varint, kv_put_bytes, kv_rd, kv_rd_init, kv_rd_left,
 )
+from kvnode._core.codec.field_numbers cimport TAG_RESPONSE_HEADER_REVISION
 from kvnode._core.codec.request_checks cimport check_range
 from kvnode._core.codec.kv_messages cimport RangeReq, decode_range
 from kvnode._core.gateway.proposer cimport Proposer
@@ -47,14 +48,14 @@ cdef int applied_status = Code.APPLIED.status[0]
 
 cdef bytes applied_text(int kind, const uint8_t *p, size_t n):
     """Returns the text for APPLIED, given the response's header and `succeeded`."""
-    cdef kv_rd r
-    kv_rd_init(&r, p, n)
+    cdef kv_rd reader
+    kv_rd_init(&reader, p, n)
     fields = {}
-    while kv_rd_left(&r) and not r.bad:
-        tag = kv_get_varint(&r)
-        fields[tag] = kv_get_varint(&r)      # the header's length is followed by its own varints
+    while kv_rd_left(&reader) and not reader.bad:
+        tag = kv_get_varint(&reader)
+        fields[tag] = kv_get_varint(&reader)  # the header's length is followed by its own varints
     succeeded = n > 2 + <size_t> p[1] if kind == KIND_TXN and n > 1 else None
-    return str(AppliedError(fields.get(0x18, 0), succeeded)).encode()
+    return str(AppliedError(fields.get(TAG_RESPONSE_HEADER_REVISION, 0), succeeded)).encode()
 
 
 cdef class GrpcResponseWriter(ResponseWriter):

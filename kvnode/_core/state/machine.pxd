@@ -4,7 +4,7 @@ from libc.stdint cimport uint8_t, uint64_t
 
 from kvnode._core.bytes.buf cimport kv_buf, kv_slice
 from kvnode._core.state.freeing cimport Window
-from kvnode._core.state.requests cimport Exec
+from kvnode._core.state.requests cimport Executor
 from kvnode._core.storage.store cimport Store
 
 # Results for one gateway incarnation.
@@ -22,28 +22,29 @@ ctypedef struct HashSample:
     uint64_t index
     uint64_t hash
 
-ctypedef struct Loop:
-    Exec x
+# The part of a Machine that is used without the GIL.
+ctypedef struct MachineState:
+    Executor executor
     uint64_t applied_index
     uint64_t applied_term
     uint8_t format            # the newest entry format that it can apply
     uint64_t saved_stored     # the value of "stored" in TREE_META
-    bint responding            # whether to encode results and update metrics
+    bint responding           # whether to encode results and update metrics
     kv_slice members          # the member table to store with the entries; empty if unchanged
     void *audited             # Machine.audited
     void *store               # Machine.store
     void *migrations          # the argument of the running `apply`
     kv_buf outcome            # of the current group
-    Outbox *outs
-    size_t outs_n
-    size_t outs_cap
+    Outbox *outboxes
+    size_t outbox_count
+    size_t outbox_capacity
     uint64_t repeated         # groups answered from their stored outcome
     uint64_t started_ns       # when the current transaction started
     HashSample samples[SAMPLE_LEVELS][SAMPLE_ROWS]
 
 cdef class Machine:
     cdef Store store
-    cdef Loop loop
+    cdef MachineState state
     cdef Window window
     cdef bint dead
     cdef readonly uint64_t paid_bytes         # by the last call of free_some
