@@ -35,6 +35,7 @@ from kvnode.backup.changes import ChangeFile, list_files, write_changes
 from kvnode.backup.clocks import now_ms
 from kvnode.backup.job import NO_KEY
 from kvnode.backup.resuming import Fingerprints, Resumer
+from kvnode.base import protos
 from kvnode.base.backoff import Backoff
 from kvnode.base.clock import random_fraction
 from kvnode.base.codes import Code, Kind
@@ -51,7 +52,6 @@ from kvnode.client.link import ConnectionLost, Stream
 from kvnode.client.results import RevisionAtResult, WatchHead
 from kvnode.client.threads import in_thread
 from kvnode.client.watch import PROGRESS_REQUEST, refusal
-from kvnode.proto import kvnodepb_pb2, rpc_pb2
 
 TICK_SECONDS = 1.0
 FILE_BYTES = 8 * MIB
@@ -64,7 +64,7 @@ LOOKUP_SECONDS = 1.0
 LOOKUPS_AT_ONCE = 256
 RETRY_SECONDS_MAX = 30.0
 FLUSH_SECONDS = 5.0
-_NOW = kvnodepb_pb2.RevisionAtRequest(now=True).SerializeToString()
+_NOW = protos.RevisionAtRequest.encode(now=True)
 
 
 class Probe(NamedTuple):
@@ -157,9 +157,10 @@ class ChangeCapture:
         """
         fragment = await self._client.wants_fragments()
         with closing(await self._client.watch_stream()) as stream:
-            stream.send(rpc_pb2.WatchRequest(create_request=rpc_pb2.WatchCreateRequest(
+            create = protos.WatchCreateRequest.encode(
                 key=b"\0", range_end=b"\0", start_revision=self.tail.last, fragment=fragment,
-                stamps=True)).SerializeToString())
+                stamps=True)
+            stream.send(protos.WatchRequest.encode(create_request=create))
             storing = asyncio.create_task(self._store())
             tasks = [asyncio.create_task(self._read(stream)),
                      asyncio.create_task(self._probe(stream))]

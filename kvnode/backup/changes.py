@@ -31,9 +31,9 @@ from kvnode._core.codec.changes import whole_fields_size
 from kvnode.backup.archive import TIMELINE, Archive
 from kvnode.backup.packing import SUFFIX
 from kvnode.backup.storage import Storage
+from kvnode.base import protos
 from kvnode.base.errors import CorruptionError, DecodeError, require_format
 from kvnode.base.limits import CLOCK_STEP_MS_MAX
-from kvnode.client.messages import message
 from kvnode.client.results import Event, GrantResult, Result
 
 ROOT = "changes"
@@ -214,7 +214,7 @@ class _Head(Result):
     leases: list[GrantResult]
 
 
-class _Events(Result, numbers=(11,)):
+class _Events(Result, numbers={"events": 11}):
     events: list[Event]
 
 
@@ -240,8 +240,8 @@ class Changes(NamedTuple):
 
 def encode_changes(file: ChangeFile, events: bytes, leases: Mapping[int, int]) -> bytes:
     """Returns the data of a small file. `events` come from a ChangeBuffer."""
-    grants = [message(None, id, ttl) for id, ttl in leases.items()]
-    return message(FORMAT, file.label(), grants) + events
+    grants = [protos.LeaseGrantResponse.encode(ID=id, TTL=ttl) for id, ttl in leases.items()]
+    return _Head._message_type.encode(format=FORMAT, label=file.label(), leases=grants) + events
 
 
 def write_changes(

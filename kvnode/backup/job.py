@@ -12,11 +12,11 @@ from typing import BinaryIO
 
 from kvnode._core.etcd_files.summary import newest_revision
 from kvnode.backup.archive import Archive, Backup
+from kvnode.base import protos
 from kvnode.base.codes import Code, Kind
 from kvnode.base.errors import RequestError, UnavailableError
 from kvnode.base.folders import scratch
 from kvnode.client.client import Client
-from kvnode.client.messages import message
 from kvnode.client.snapshot_download import receive
 from kvnode.etcd_snapshot.heads import read_heads
 from kvnode.etcd_snapshot.source import Source
@@ -68,8 +68,9 @@ def download(client: Client, file: BinaryIO, count_keys: bool) -> Backup:
 def report(client: Client, backup: Backup) -> None:
     """Reports a backup to the cluster, whose /metrics then show its age. Errors: the client's."""
     age = max(0, int(time.time()) - backup.taken)
+    body = protos.RecordBackupRequest.encode(age_seconds=age)
     try:
-        client.call(Kind.RECORD_BACKUP, message(age), repeats=True)
+        client.call(Kind.RECORD_BACKUP, body, repeats=True)
     except RequestError as error:
         if error.code != Code.UNKNOWN_KIND:      # etcd does not have this request
             raise

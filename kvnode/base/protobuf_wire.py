@@ -5,9 +5,10 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 
 _VARINT, _BYTES = 0, 2
+_UINT64 = (1 << 64) - 1
 
 
 def encode_varint(number: int) -> bytes:
@@ -30,3 +31,29 @@ def encode_fields(fields: Iterable[tuple[int, int | bytes | str]]) -> bytes:
             data = value.encode() if isinstance(value, str) else value
             out += encode_varint(number << 3 | _BYTES) + encode_varint(len(data)) + data
     return bytes(out)
+
+
+class MessageType:
+    """The names and numbers of a message's fields. `base/protos` has those of etcd's API."""
+
+    def __init__(self, /, **numbers: int) -> None:
+        self.numbers = numbers
+
+    def encode(self, /, **values: int | bytes | str | Sequence[bytes | str] | None) -> bytes:
+        """Encodes fields in the order of the arguments. Errors: KeyError for an unknown name.
+
+        A nested message is passed encoded, and a repeated field as a list. None, zero and empty
+        values are left out, except in a list. So `[b""]` sends a nested message without fields.
+        """
+        fields: list[tuple[int, int | bytes | str]] = []
+        for name, value in values.items():
+            number = self.numbers[name]
+            if not value:
+                continue
+            if isinstance(value, int):
+                fields.append((number, value & _UINT64))    # negative ones in two's complement
+            elif isinstance(value, (bytes, str)):
+                fields.append((number, value))
+            else:
+                fields += [(number, item) for item in value]
+        return encode_fields(fields)

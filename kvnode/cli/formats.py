@@ -11,9 +11,9 @@ import json
 import sys
 from typing import Any
 
+from kvnode.base import protos
 from kvnode.cli.printing import write_line
 from kvnode.client import results
-from kvnode.client.messages import message
 
 _ENUM_FIELDS = ("type", "alarm")
 _ENUMS = {"PUT": 0, "DELETE": 1, "READ": 0, "WRITE": 1, "READWRITE": 2, "NONE": 0, "NOSPACE": 1,
@@ -47,7 +47,7 @@ _FIXED_NAMES = {
 """These results have exactly these JSON fields, even if zero. An unlisted header is inlined."""
 _OPERATIONS = {"RangeResult": "response_range", "PutResult": "response_put",
                "DeleteResult": "response_delete_range", "TxnResult": "response_txn"}
-"""The fields of a ResponseOp, in the order of their numbers."""
+"""The field of a ResponseOp that holds each kind of result."""
 _ETCD_FIELDS_MAX = 15
 """Protobuf fields with higher numbers are kvnode's extensions."""
 
@@ -107,16 +107,17 @@ def plain(value: Any, as_hex: bool = False) -> Any:
 
 def encode(response: results.Result) -> bytes:
     """Encodes a response as etcd's protobuf message."""
-    values = {number: _encode_field(name, getattr(response, name))
-              for number, name in zip(response._numbers, response._types, strict=False)}
-    return message(*map(values.get, range(1, _ETCD_FIELDS_MAX + 1)))
+    message_type = response._message_type
+    values = {name: _encode_field(name, getattr(response, name))
+              for name, number in message_type.numbers.items() if number <= _ETCD_FIELDS_MAX}
+    return message_type.encode(**values)
 
 
 def _encode_field(name: str, value: Any) -> Any:
     if isinstance(value, list):
         return [_encode_field(name, item) for item in value]
     if name == "responses":
-        return message(*[None] * list(_OPERATIONS).index(type(value).__name__), [encode(value)])
+        return protos.ResponseOp.encode(**{_OPERATIONS[type(value).__name__]: [encode(value)]})
     if isinstance(value, results.Result):
         return encode(value)
     return _ENUMS[value] if name in _ENUM_FIELDS else value

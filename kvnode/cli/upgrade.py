@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
+from kvnode.base import protos
 from kvnode.base.codes import Code, Kind
 from kvnode.base.errors import RequestError, UncertainError
 from kvnode.cli.cluster_view import row_lines
@@ -13,7 +14,6 @@ from kvnode.cli.kv import CONSISTENCY, is_serializable
 from kvnode.cli.session import client_command, connect, output
 from kvnode.client import results
 from kvnode.client.client import Client
-from kvnode.client.messages import message
 
 _HEAD = ("ID", "Name", "Version", "Newest Format", "Format In Force")
 FINISH_SECONDS = 15.0       # the leader waits for members that don't respond
@@ -27,7 +27,7 @@ def status(args: Args) -> None:
     A member that is down is listed with the version that it last ran.
     """
     out = output(args, "fields")
-    body = message(not is_serializable(args.consistency))
+    body = protos.UpgradeStatusRequest.encode(linearizable=not is_serializable(args.consistency))
     with connect(args) as client:
         response = _call(client, Kind.UPGRADE_STATUS, body)
     rows = [(f"{m.id:x}", m.name, m.version or "unstarted", m.newest_format or "",

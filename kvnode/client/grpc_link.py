@@ -23,11 +23,11 @@ from typing import Any
 
 from kvnode._core.client.grpc_calls import LOST, UNPROCESSED
 from kvnode._core.codec.messages import decode_fields
+from kvnode.base import protos
 from kvnode.base.backoff import Backoff
 from kvnode.base.clock import random_fraction
 from kvnode.base.codes import AGAIN, MAYBE, REQUESTS, Code, Grpc, Kind
 from kvnode.base.errors import AppliedError, CallerError, RequestError
-from kvnode.client import messages
 from kvnode.client.credentials import TOKEN_REFUSED, Credentials, Login
 from kvnode.client.endpoints import Endpoint
 from kvnode.client.futures import Deadlines, resolve
@@ -50,8 +50,6 @@ _INTERRUPTED = "context deadline exceeded", "context canceled"
 
 _LEADER = (b"hasleader", b"true")
 """Metadata that makes a member without a leader refuse at once instead of waiting for one."""
-_SERIALIZABLE = 7, 1
-"""The field of a RangeRequest, and its value."""
 
 RPCS = {
     kind: (row.rpc.encode(), row.repeats, "/etcdserverpb.Maintenance/" not in row.rpc)
@@ -174,7 +172,8 @@ class GrpcLink(Link):
 
     def _needs_no_leader(self, range_request: bytes) -> bool:
         if self.loop.time() < self._leaderless_until:
-            return _SERIALIZABLE in decode_fields(range_request, CallerError)
+            serializable = protos.RangeRequest.numbers["serializable"]
+            return (serializable, True) in decode_fields(range_request, CallerError)
         self._leaderless_until = 0.0
         return False
 
@@ -319,7 +318,7 @@ class GrpcLink(Link):
         login = self._login
         if login.user:
             response = self.loop.create_future()
-            body = messages.message(login.user, login.password)
+            body = protos.AuthenticateRequest.encode(name=login.user, password=login.password)
             channel.call(RPCS[Kind.AUTHENTICATE][0], body, (), response)
             status, payload = await response
             if status == 0:

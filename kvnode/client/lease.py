@@ -15,11 +15,11 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import Any, Self
 
+from kvnode.base import protos
 from kvnode.base.codes import Code, Kind
 from kvnode.base.errors import CallerError, PeerError, RequestError, UncertainError
 from kvnode.client.arguments import public
 from kvnode.client.link import Link, not_done
-from kvnode.client.messages import message
 from kvnode.client.resource import AsyncResource
 
 RENEWALS = 3
@@ -77,10 +77,11 @@ class AsyncLease(AsyncResource):
             if self.lost:
                 raise RequestError(Code.LEASE_NOT_FOUND)
         else:
+            body = protos.LeaseGrantRequest.encode(TTL=self.ttl)
             # A lease whose response is lost has no keys, and simply expires.
             try:
                 granted = await self._link.request(
-                    Kind.LEASE_GRANT, message(self.ttl), self._timeout, repeats=True)
+                    Kind.LEASE_GRANT, body, self._timeout, repeats=True)
             except UncertainError as error:
                 raise not_done("the lease was not opened", error) from error
             self.id = granted.id
@@ -106,8 +107,9 @@ class AsyncLease(AsyncResource):
             await asyncio.wait([self._link.spawn(self._revoke())])
 
     async def _revoke(self) -> None:
+        body = protos.LeaseRevokeRequest.encode(ID=self.id)
         with suppress(PeerError, CallerError):
-            await self._link.call(Kind.LEASE_REVOKE, message(self.id), self._timeout, repeats=True)
+            await self._link.call(Kind.LEASE_REVOKE, body, self._timeout, repeats=True)
 
     async def _keep_alive(self) -> None:
         loop = self._link.loop
@@ -123,7 +125,8 @@ class AsyncLease(AsyncResource):
 
     async def _renew(self, timeout: float | None) -> None:
         started = self._link.loop.time()
-        response = await self._link.request(Kind.LEASE_KEEP_ALIVE, message(self.id), timeout)
+        body = protos.LeaseKeepAliveRequest.encode(ID=self.id)
+        response = await self._link.request(Kind.LEASE_KEEP_ALIVE, body, timeout)
         if response.ttl > 0:
             self._renewed(started, response.ttl)
         else:

@@ -2,6 +2,7 @@
 
 These functions accept names instead of enum numbers. The encoding itself is in
 `_core/codec/messages`: a put takes 0.1 µs there and 3.5 µs in plain Python.
+The rarer requests are in `base/protos`.
 Callers: the rest of the client, cli/, and applications that use `call`.
 
 Keys and values are bytes or str (sent as UTF-8).
@@ -14,7 +15,7 @@ from datetime import datetime, timedelta
 from typing import NamedTuple, SupportsInt
 
 from kvnode._core.codec import messages as codec
-from kvnode.base.protobuf_wire import encode_fields
+from kvnode.base import protos
 from kvnode.base.times import When, as_time, to_ms
 
 Data = bytes | bytearray | memoryview | str
@@ -23,10 +24,11 @@ ORDERS = {"NONE": 0, "ASCEND": 1, "DESCEND": 2}
 SORT_TARGETS = {"KEY": 0, "VERSION": 1, "CREATE": 2, "MODIFY": 3, "VALUE": 4}
 COMPARISONS = {"=": 0, ">": 1, "<": 2, "!=": 3}
 COMPARE_TARGETS = {"version": 0, "create": 1, "mod": 2, "value": 3, "lease": 4}
-STAMPS = encode_fields([(1000, 1)])
-"""The field that asks for stamps. Append it to a RangeRequest or a WatchCreateRequest."""
-_UINT64 = (1 << 64) - 1
-_OP_RANGE, _OP_PUT, _OP_DELETE_RANGE, _OP_TXN = 1, 2, 3, 4
+_ASK_FOR_STAMPS = protos.RangeRequest.encode(stamps=True)
+_OP_RANGE = protos.RequestOp.numbers["request_range"]
+_OP_PUT = protos.RequestOp.numbers["request_put"]
+_OP_DELETE_RANGE = protos.RequestOp.numbers["request_delete_range"]
+_OP_TXN = protos.RequestOp.numbers["request_txn"]
 
 
 class Condition(bytes):
@@ -141,9 +143,9 @@ def range_request(
     stamps: bool = False,
 ) -> bytes:
     """Encodes an etcdserverpb.RangeRequest. ORDERS and SORT_TARGETS list the sort options."""
-    added = STAMPS if stamps else b""
+    added = _ASK_FOR_STAMPS if stamps else b""
     if not isinstance(revision, int):
-        added += encode_fields([(1001, time_field(revision))])
+        added += protos.RangeRequest.encode(time_ms=time_field(revision))
         revision = 0
     return codec.encode_range(
         as_bytes(key),
@@ -228,34 +230,16 @@ def publish_request(
                        for key, value in puts.items()])
     else:
         first = codec.encode_put_batch(list(puts), list(puts.values()))
-    return first + message(
-        None, [*map(as_bytes, deletes)], revision,
-        [message(as_bytes(key), as_bytes(end), count, new) for key, end, count, new in guards],
-        [message([*map(as_bytes, parts)]) for parts in excluded], reason)
+    encoded_guards = [
+        protos.Guard.encode(
+            key=as_bytes(key), range_end=as_bytes(range_end), count=count, allow_new=allow_new)
+        for key, range_end, count, allow_new in guards]
+    patterns = [protos.KeyPattern.encode(parts=[*map(as_bytes, parts)]) for parts in excluded]
+    return first + protos.PublishRequest.encode(
+        deletes=[*map(as_bytes, deletes)], revision=revision, guards=encoded_guards,
+        excluded=patterns, message=reason)
 
 
 def batch(bodies: Iterable[bytes]) -> bytes:
     """Encodes a kvnodepb.PutBatch from PutRequests, or a kvnodepb.TxnBatch from TxnRequests."""
     return codec.encode_batch(bodies)
-
-
-def status_request(history: bool) -> bytes:
-    """Encodes a StatusRequest."""
-    history_field = 1000
-    return encode_fields([(history_field, 1)] if history else [])
-
-
-def message(*fields: int | bytes | str | Sequence[str | bytes] | None) -> bytes:
-    """Encodes any message from its fields, which are numbered from 1. Used for rarer requests.
-
-    An int or bool becomes a varint. bytes, str and encoded messages are length-delimited. A
-    sequence becomes a repeated field. None, zero and empty values are left out.
-    """
-    items: list[tuple[int, int | bytes | str]] = []
-    for number, value in enumerate(fields, 1):
-        if value and isinstance(value, int):
-            items.append((number, value & _UINT64))
-        elif value:
-            many = [value] if isinstance(value, (bytes, str)) else value
-            items += [(number, as_bytes(one)) for one in many]
-    return encode_fields(items)

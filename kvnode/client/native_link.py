@@ -30,6 +30,7 @@ from collections import Counter, deque
 from collections.abc import Sequence
 from typing import Any
 
+from kvnode.base import protos
 from kvnode.base.backoff import Backoff
 from kvnode.base.clock import random_fraction
 from kvnode.base.codes import AGAIN, MAYBE, STATUS, Code, Kind
@@ -52,7 +53,6 @@ from kvnode.client.link import (
     Link,
     uncertain_if,
 )
-from kvnode.client.messages import message
 from kvnode.client.native_connection import NativeConnection
 from kvnode.client.native_stream import NativeStream
 from kvnode.client.sequences import NEVER, READS, WRITES, Request, Session, applied_error
@@ -186,8 +186,8 @@ class NativeLink(Link):
         self._disconnect(ConnectionLost("the client was closed"))
         if connection is not None:
             if session and may_send:    # without this request, the session ends like any idle one
-                item = 0, Kind.SESSION_CLOSE, 0, message(session)
-                connection.send(native.encode_requests(0, 0, [item]))
+                body = protos.SessionClose.encode(session=session)
+                connection.send(native.encode_requests(0, 0, [(0, Kind.SESSION_CLOSE, 0, body)]))
             connection.close(native.encode_message(Opcode.GOODBYE, session=session))
 
     def _send(self, message: bytes) -> None:
@@ -350,10 +350,11 @@ class NativeLink(Link):
             self._send_hello(self._connection)
 
     def _send_hello(self, connection: NativeConnection) -> None:
+        user, password = ("", "") if self._token else (self._login.user, self._login.password)
         connection.send(native.encode_hello(native.Hello(
-            VERSION, VERSION, self._name, self._token, self._session.number, self._needs_session,
-            *(("", "") if self._token else (self._login.user, self._login.password)),
-        )))
+            version_min=VERSION, version_max=VERSION, client_name=self._name, token=self._token,
+            session=self._session.number, want_session=self._needs_session, user=user,
+            password=password)))
 
     async def _fetch_token(self, connection: NativeConnection) -> None:
         try:

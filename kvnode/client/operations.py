@@ -10,6 +10,7 @@ import asyncio
 from collections.abc import AsyncIterator, Coroutine, Iterable, Mapping, Sequence
 from typing import Any, Protocol, SupportsInt
 
+from kvnode.base import protos
 from kvnode.base.codes import Kind
 from kvnode.base.errors import AppliedError, LockLostError, RequestError
 from kvnode.base.times import When
@@ -23,8 +24,6 @@ from kvnode.client.messages import (
     RangeGuard,
     choose,
     key_range,
-    message,
-    status_request,
 )
 from kvnode.client.results import (
     AuthResult,
@@ -248,7 +247,8 @@ class Operations:
         revision: the oldest revision or time that stays readable.
         physical: True waits until the space is free.
         """
-        body = message(await self._last(revision, timeout), physical)
+        body = protos.CompactionRequest.encode(
+            revision=await self._last(revision, timeout), physical=physical)
         return await self._request(Kind.COMPACT, body, timeout)
 
     async def put_batch(
@@ -328,19 +328,22 @@ class Operations:
         ttl: the lease lasts at least this many seconds without a renewal.
         id: the lease's ID, or 0 to let the node choose.
         """
-        return await self._request(Kind.LEASE_GRANT, message(ttl, id), timeout)
+        body = protos.LeaseGrantRequest.encode(TTL=ttl, ID=id)
+        return await self._request(Kind.LEASE_GRANT, body, timeout)
 
     async def revoke(
         self, lease: SupportsInt, *, timeout: float | None = None
     ) -> results.RevokeResult:
         """Revokes a lease and deletes its keys in one revision."""
-        return await self._request(Kind.LEASE_REVOKE, message(int(lease)), timeout)
+        body = protos.LeaseRevokeRequest.encode(ID=int(lease))
+        return await self._request(Kind.LEASE_REVOKE, body, timeout)
 
     async def keep_alive(
         self, lease: SupportsInt, *, timeout: float | None = None
     ) -> results.KeepAliveResult:
         """Renews a lease once. The result's `ttl` is 0 if the lease is gone."""
-        return await self._request(Kind.LEASE_KEEP_ALIVE, message(int(lease)), timeout)
+        body = protos.LeaseKeepAliveRequest.encode(ID=int(lease))
+        return await self._request(Kind.LEASE_KEEP_ALIVE, body, timeout)
 
     async def time_to_live(
         self, lease: SupportsInt, *, keys: bool = False, timeout: float | None = None
@@ -349,7 +352,8 @@ class Operations:
 
         keys: True also returns the lease's keys, in sorted order.
         """
-        return await self._request(Kind.LEASE_TIME_TO_LIVE, message(int(lease), keys), timeout)
+        body = protos.LeaseTimeToLiveRequest.encode(ID=int(lease), keys=keys)
+        return await self._request(Kind.LEASE_TIME_TO_LIVE, body, timeout)
 
     async def leases(self, *, timeout: float | None = None) -> results.LeasesResult:
         """Lists all leases in the order in which they expire."""
@@ -361,7 +365,8 @@ class Operations:
         self, *, serializable: bool = False, timeout: float | None = None
     ) -> MembersResult:
         """Lists all members."""
-        return await self._request(Kind.MEMBER_LIST, message(not serializable), timeout)
+        body = protos.MemberListRequest.encode(linearizable=not serializable)
+        return await self._request(Kind.MEMBER_LIST, body, timeout)
 
     async def member_add(
         self, peer_urls: Sequence[str], *, learner: bool = False, timeout: float | None = None
@@ -370,14 +375,16 @@ class Operations:
 
         learner: True adds a member that does not vote until it is promoted.
         """
-        return await self._request(Kind.MEMBER_ADD, message(peer_urls, learner), timeout)
+        body = protos.MemberAddRequest.encode(peerURLs=peer_urls, isLearner=learner)
+        return await self._request(Kind.MEMBER_ADD, body, timeout)
 
     async def member_remove(self, id: Unsigned, *, timeout: float | None = None) -> MembersResult:
         """Removes a member.
 
         id: the member's ID, as `member_list` returns it.
         """
-        return await self._request(Kind.MEMBER_REMOVE, message(id), timeout)
+        body = protos.MemberRemoveRequest.encode(ID=id)
+        return await self._request(Kind.MEMBER_REMOVE, body, timeout)
 
     async def member_update(
         self, id: Unsigned, peer_urls: Sequence[str], *, timeout: float | None = None
@@ -386,14 +393,16 @@ class Operations:
 
         id: the member's ID, as `member_list` returns it.
         """
-        return await self._request(Kind.MEMBER_UPDATE, message(id, peer_urls), timeout)
+        body = protos.MemberUpdateRequest.encode(ID=id, peerURLs=peer_urls)
+        return await self._request(Kind.MEMBER_UPDATE, body, timeout)
 
     async def member_promote(self, id: Unsigned, *, timeout: float | None = None) -> MembersResult:
         """Promotes a learner that has caught up to a voter.
 
         id: the member's ID, as `member_list` returns it.
         """
-        return await self._request(Kind.MEMBER_PROMOTE, message(id), timeout)
+        body = protos.MemberPromoteRequest.encode(ID=id)
+        return await self._request(Kind.MEMBER_PROMOTE, body, timeout)
 
     # --- maintenance of the connected member ------------------------------------------------------
 
@@ -404,7 +413,8 @@ class Operations:
 
         history: also return the oldest revision and time that can be read.
         """
-        return await self._request(Kind.STATUS, status_request(history), timeout)
+        body = protos.StatusRequest.encode(history=history)
+        return await self._request(Kind.STATUS, body, timeout)
 
     async def defragment(self, *, timeout: float | None = None) -> results.DefragmentResult:
         """Returns the unused space in the member's storage to the file system."""
@@ -421,7 +431,7 @@ class Operations:
 
         revision: the last revision or time to include. 0 includes all.
         """
-        body = message(await self._last(revision, timeout))
+        body = protos.HashKVRequest.encode(revision=await self._last(revision, timeout))
         return await self._request(Kind.HASH_KV, body, timeout)
 
     async def snapshot(self) -> AsyncIterator[results.SnapshotPart]:
@@ -440,7 +450,8 @@ class Operations:
 
         id: the member's ID, as `member_list` returns it.
         """
-        return await self._request(Kind.MOVE_LEADER, message(id), timeout)
+        body = protos.MoveLeaderRequest.encode(targetID=id)
+        return await self._request(Kind.MOVE_LEADER, body, timeout)
 
     async def end_sessions(
         self, user: str | None, *, timeout: float | None = None
@@ -449,7 +460,8 @@ class Operations:
 
         user: the name of their user, or None for all sessions.
         """
-        return await self._request(Kind.END_SESSIONS, message(user, user is None), timeout)
+        body = protos.EndSessionsRequest.encode(user=user, all=user is None)
+        return await self._request(Kind.END_SESSIONS, body, timeout)
 
     async def alarms(
         self, action: str = "GET", alarm: str = "NONE", member: Unsigned = 0, *,
@@ -461,8 +473,9 @@ class Operations:
         alarm: NOSPACE or CORRUPT. With GET, NONE lists both kinds.
         member: a member's ID, or 0 for all members.
         """
-        body = message(
-            choose("action", action, ALARM_ACTIONS), member, choose("alarm", alarm, ALARMS))
+        body = protos.AlarmRequest.encode(
+            action=choose("action", action, ALARM_ACTIONS), memberID=member,
+            alarm=choose("alarm", alarm, ALARMS))
         return await self._request(Kind.ALARM, body, timeout)
 
     async def downgrade(
@@ -473,7 +486,8 @@ class Operations:
         action: VALIDATE, ENABLE or CANCEL.
         version: the older version, such as "3.6". CANCEL needs none.
         """
-        body = message(choose("action", action, DOWNGRADE_ACTIONS), version)
+        body = protos.DowngradeRequest.encode(
+            action=choose("action", action, DOWNGRADE_ACTIONS), version=version)
         return await self._request(Kind.DOWNGRADE, body, timeout)
 
     # --- users ------------------------------------------------------------------------------------
@@ -497,7 +511,8 @@ class Operations:
 
         name: the user's name.
         """
-        return await self._request(Kind.AUTHENTICATE, message(name, password), timeout)
+        body = protos.AuthenticateRequest.encode(name=name, password=password)
+        return await self._request(Kind.AUTHENTICATE, body, timeout)
 
     async def user_list(self, *, timeout: float | None = None) -> results.UsersResult:
         """Lists all users."""
@@ -508,7 +523,8 @@ class Operations:
 
         name: the user's name.
         """
-        return await self._request(Kind.USER_GET, message(name), timeout)
+        body = protos.AuthUserGetRequest.encode(name=name)
+        return await self._request(Kind.USER_GET, body, timeout)
 
     async def user_add(
         self, name: str, password: str = "", *, timeout: float | None = None
@@ -517,8 +533,8 @@ class Operations:
 
         name: the user's name.
         """
-        no_password = None if password else message(True)
-        body = message(name, password, no_password)
+        options = protos.UserAddOptions.encode(no_password=not password)
+        body = protos.AuthUserAddRequest.encode(name=name, password=password, options=options)
         return await self._request(Kind.USER_ADD, body, timeout)
 
     async def user_delete(self, name: str, *, timeout: float | None = None) -> AuthResult:
@@ -526,7 +542,8 @@ class Operations:
 
         name: the user's name.
         """
-        return await self._request(Kind.USER_DELETE, message(name), timeout)
+        body = protos.AuthUserDeleteRequest.encode(name=name)
+        return await self._request(Kind.USER_DELETE, body, timeout)
 
     async def user_change_password(
         self, name: str, password: str, *, timeout: float | None = None
@@ -535,7 +552,8 @@ class Operations:
 
         name: the user's name.
         """
-        return await self._request(Kind.USER_CHANGE_PASSWORD, message(name, password), timeout)
+        body = protos.AuthUserChangePasswordRequest.encode(name=name, password=password)
+        return await self._request(Kind.USER_CHANGE_PASSWORD, body, timeout)
 
     async def user_grant_role(
         self, name: str, role: str, *, timeout: float | None = None
@@ -544,7 +562,8 @@ class Operations:
 
         name: the user's name.
         """
-        return await self._request(Kind.USER_GRANT_ROLE, message(name, role), timeout)
+        body = protos.AuthUserGrantRoleRequest.encode(user=name, role=role)
+        return await self._request(Kind.USER_GRANT_ROLE, body, timeout)
 
     async def user_revoke_role(
         self, name: str, role: str, *, timeout: float | None = None
@@ -553,7 +572,8 @@ class Operations:
 
         name: the user's name.
         """
-        return await self._request(Kind.USER_REVOKE_ROLE, message(name, role), timeout)
+        body = protos.AuthUserRevokeRoleRequest.encode(name=name, role=role)
+        return await self._request(Kind.USER_REVOKE_ROLE, body, timeout)
 
     async def role_list(self, *, timeout: float | None = None) -> results.RolesResult:
         """Lists all roles."""
@@ -564,21 +584,24 @@ class Operations:
 
         name: the role's name.
         """
-        return await self._request(Kind.ROLE_GET, message(name), timeout)
+        body = protos.AuthRoleGetRequest.encode(role=name)
+        return await self._request(Kind.ROLE_GET, body, timeout)
 
     async def role_add(self, name: str, *, timeout: float | None = None) -> AuthResult:
         """Adds a role without any permissions.
 
         name: the role's name.
         """
-        return await self._request(Kind.ROLE_ADD, message(name), timeout)
+        body = protos.AuthRoleAddRequest.encode(name=name)
+        return await self._request(Kind.ROLE_ADD, body, timeout)
 
     async def role_delete(self, name: str, *, timeout: float | None = None) -> AuthResult:
         """Deletes a role.
 
         name: the role's name.
         """
-        return await self._request(Kind.ROLE_DELETE, message(name), timeout)
+        body = protos.AuthRoleDeleteRequest.encode(role=name)
+        return await self._request(Kind.ROLE_DELETE, body, timeout)
 
     async def role_grant_permission(
         self, name: str, permission: str, key: Data, range_end: Data = b"", *,
@@ -589,9 +612,11 @@ class Operations:
         name: the role's name.
         permission: READ, WRITE or READWRITE.
         """
-        permitted = message(
-            choose("permission", permission, PERMISSIONS), *key_range(key, range_end, prefix))
-        return await self._request(Kind.ROLE_GRANT_PERMISSION, message(name, permitted), timeout)
+        access = choose("permission", permission, PERMISSIONS)
+        key, range_end = key_range(key, range_end, prefix)
+        permitted = protos.Permission.encode(permType=access, key=key, range_end=range_end)
+        body = protos.AuthRoleGrantPermissionRequest.encode(name=name, perm=permitted)
+        return await self._request(Kind.ROLE_GRANT_PERMISSION, body, timeout)
 
     async def role_revoke_permission(
         self, name: str, key: Data, range_end: Data = b"", *, prefix: bool = False,
@@ -601,5 +626,7 @@ class Operations:
 
         name: the role's name.
         """
-        body = message(name, *key_range(key, range_end, prefix))
+        key, range_end = key_range(key, range_end, prefix)
+        body = protos.AuthRoleRevokePermissionRequest.encode(
+            role=name, key=key, range_end=range_end)
         return await self._request(Kind.ROLE_REVOKE_PERMISSION, body, timeout)

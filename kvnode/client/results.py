@@ -3,19 +3,19 @@
 Each of etcd's responses has a class, whose `decode` reads the wire format.
 Callers: the rest of the client, and the command line.
 
-The compiled decoder works from the annotations alone. Fields are numbered from 1 in order, unless
-the class sets `numbers`. `Unsigned` is a uint64, a Literal is an enum numbered from 0, and a union
-of classes is a message that holds one of them.
+The compiled decoder works from the annotations alone. Fields are numbered from 1 in order, except
+those that the class lists in `numbers`. `Unsigned` is a uint64, a Literal is an enum numbered from
+0, and a union of classes is a message that holds one of them.
 """
 
 from __future__ import annotations
 
-from collections.abc import Sequence
 from datetime import datetime
 from typing import Any, ClassVar, Literal, Self, dataclass_transform
 
 from kvnode._core.codec.results import KINDS, Shape
 from kvnode.base.codes import Kind
+from kvnode.base.protobuf_wire import MessageType
 from kvnode.base.times import from_ms
 
 Unsigned = int
@@ -25,16 +25,18 @@ class _Slots(type):
     """Creates a class's slots from its annotations. Inherited fields come first."""
 
     def __new__(
-        cls, name: str, bases: tuple[type, ...], namespace: dict[str, Any], numbers: Any = ()
+        cls, name: str, bases: tuple[type, ...], namespace: dict[str, Any],
+        numbers: dict[str, int] | None = None,
     ) -> Any:
         own = {name: text for name, text in namespace.get("__annotations__", {}).items()
                if not text.startswith("ClassVar")}
         namespace["__slots__"] = tuple(own)
         if bases:       # it must not inherit the compiled decoder of its base
             namespace["decode"] = vars(Result)["decode"]
-        new = super().__new__(cls, name, bases, namespace)
-        new._types = getattr(new, "_types", {}) | own    # type: ignore[attr-defined]
-        new._numbers = numbers or range(1, len(new._types) + 1)  # type: ignore[attr-defined]
+        new: Any = super().__new__(cls, name, bases, namespace)
+        new._types = getattr(new, "_types", {}) | own
+        by_position = {field: number for number, field in enumerate(new._types, 1)}
+        new._message_type = MessageType(**(by_position | (numbers or {})))
         return new
 
 
@@ -43,7 +45,7 @@ class Result(metaclass=_Slots):
     """The base class of results, which compare and print by their fields."""
 
     _types: ClassVar[dict[str, str]]
-    _numbers: ClassVar[Sequence[int]]
+    _message_type: ClassVar[MessageType]
     _shape: ClassVar[Shape]
 
     def __init__(self, **fields: Any) -> None:
@@ -116,7 +118,7 @@ class Stamp(Result):
         return from_ms(self.time_ms)
 
 
-class KeyValue(Result, numbers=(1, 2, 3, 4, 5, 6, 1000)):
+class KeyValue(Result, numbers={"stamp": 1000}):
     """A key at one revision. `lease` is 0 if it has no lease.
 
     `stamp` is None unless it was requested, and also on etcd and for migrated data.
@@ -131,7 +133,7 @@ class KeyValue(Result, numbers=(1, 2, 3, 4, 5, 6, 1000)):
     stamp: Stamp | None
 
 
-class RangeResult(Response, numbers=(1, 2, 3, 4, 1000)):
+class RangeResult(Response, numbers={"revision_at": 1000}):
     """`count` is the number of keys in the range. `more` is set if the limit cut `kvs` short.
 
     After a read at a time, `revision_at` is the revision that was read. Otherwise it is 0.
@@ -224,7 +226,7 @@ class WatchHead(Response):
     fragment: bool
 
 
-class WatchResult(WatchHead, numbers=(1, 2, 3, 4, 5, 6, 7, 11)):
+class WatchResult(WatchHead, numbers={"events": 11}):
     """One message of a watch stream."""
 
     events: list[Event]
@@ -276,7 +278,7 @@ class LeasesResult(Response):
 # --- members --------------------------------------------------------------------------------------
 
 
-class MemberInfo(Result, numbers=(1, 2, 3, 4, 5, 1000)):
+class MemberInfo(Result, numbers={"zmq_urls": 1000}):
     """A member. `name` is empty until it has started. `zmq_urls` are its native endpoints."""
 
     id: Unsigned
@@ -320,7 +322,7 @@ class DowngradeInfo(Result):
     target_version: str
 
 
-class StatusResult(Response, numbers=(*range(1, 14), 1000, 1001)):
+class StatusResult(Response, numbers={"oldest_revision": 1000, "oldest_time_ms": 1001}):
     """The status of the member that responded. Sizes are in bytes.
 
     `oldest_revision` and the Unix time `oldest_time_ms` say where the history begins. They are 0
@@ -497,12 +499,13 @@ def _shape_of(cls: type[Result], unfinished: dict[type[Result], Shape]) -> Shape
     shape = cls.__dict__.get("_shape") or unfinished.get(cls)
     if shape is None:
         shape = unfinished[cls] = Shape(cls)    # before its fields: a TxnResult can hold another
-        for number, (name, text) in zip(cls._numbers, cls._types.items(), strict=True):
+        for name, text in cls._types.items():
             many = text.startswith("list[")
-            text = text.removeprefix("list[").removesuffix("]" if many else "")
+            if many:
+                text = text.removeprefix("list[").removesuffix("]")
             optional = text.endswith(" | None")
             kind, detail = _kind_of(text.removesuffix(" | None"), unfinished)
-            shape.add(name, number, kind, detail, many, optional)
+            shape.add(name, cls._message_type.numbers[name], kind, detail, many, optional)
     return shape
 
 

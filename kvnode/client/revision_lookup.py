@@ -5,11 +5,12 @@ A revision passes unchanged, without a request.
 
 from __future__ import annotations
 
+from kvnode.base import protos
 from kvnode.base.codes import Code, Kind
 from kvnode.base.errors import RequestError
 from kvnode.base.times import When, as_time, just_before
 from kvnode.client.link import Link
-from kvnode.client.messages import message, time_field
+from kvnode.client.messages import time_field
 
 
 def times_unknown() -> RequestError:
@@ -24,8 +25,9 @@ async def last_revision(link: Link, when: When, timeout: float | None) -> int:
     """Returns the last revision at or before a time. Errors: those of `Link.call`."""
     if isinstance(when, int):
         return when
+    body = protos.RevisionAtRequest.encode(time_ms=time_field(when))
     try:
-        found = await link.request(Kind.REVISION_AT, message(time_field(when)), timeout)
+        found = await link.request(Kind.REVISION_AT, body, timeout)
     except RequestError as error:
         if error.code == Code.UNKNOWN_KIND:
             raise times_unknown() from None

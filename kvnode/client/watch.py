@@ -24,6 +24,7 @@ from contextlib import asynccontextmanager, suppress
 from typing import Any, Self
 from weakref import WeakValueDictionary
 
+from kvnode.base import protos
 from kvnode.base.backoff import Backoff
 from kvnode.base.clock import random_fraction
 from kvnode.base.codes import STATUS, Grpc, Kind
@@ -38,7 +39,7 @@ from kvnode.base.times import When
 from kvnode.client.arguments import public
 from kvnode.client.futures import wait_next
 from kvnode.client.link import CLOSED, ConnectionLost, Link, Stream
-from kvnode.client.messages import STAMPS, message, range_request
+from kvnode.client.messages import range_request
 from kvnode.client.resource import AsyncResource
 from kvnode.client.results import Event, Header, WatchHead, WatchResult
 from kvnode.client.revision_lookup import first_revision
@@ -52,7 +53,9 @@ PROGRESS_SECONDS = 60.0
 BACKOFF = Backoff(0.05, 5.0)
 """The first and the longest pause before reopening a stream that ended soon, without events."""
 
-PROGRESS_REQUEST = b"\x1a\0"
+PROGRESS_REQUEST = protos.WatchRequest.encode(progress_request=[b""])
+_NO_PUT, _NO_DELETE = b"\0", b"\1"      # WatchCreateRequest.FilterType, as items of a packed list
+_ALL_WATCHES = -1                       # the watch ID in the response to PROGRESS_REQUEST
 
 
 class WatchStream:
@@ -93,7 +96,8 @@ class WatchStream:
             self._task.cancel()
             self._task = self._stream = None
         elif self._stream is not None:
-            self._stream.send(message(None, message(id)))
+            cancel = protos.WatchCancelRequest.encode(watch_id=id)
+            self._stream.send(protos.WatchRequest.encode(cancel_request=cancel))
 
     def request_progress(self) -> None:
         """Requests a progress notification, which all watches receive through `on_progress`."""
@@ -163,7 +167,7 @@ class WatchStream:
         if response.created:
             # The response to a refused creation has no watch ID, so match by order.
             watch = self._watches.get(self._creating.popleft())
-        elif response.watch_id == -1:
+        elif response.watch_id == _ALL_WATCHES:
             self.on_progress(response.revision)
             return
         else:
@@ -248,9 +252,10 @@ class AsyncWatch(AsyncResource, AsyncIterator[Event]):
         self._stream = stream
         self._link = stream.link
         self._key, self._range_end = key, range_end
-        self._options = puts, deletes, prev_kv
+        self._filters = (b"" if puts else _NO_PUT) + (b"" if deletes else _NO_DELETE)
+        self._prev_kv = prev_kv
         self._timeout = timeout
-        self._stamps = STAMPS if stamps else b""
+        self._stamps = stamps
         self._start = start_revision
         self._next = start_revision if isinstance(start_revision, int) else 0
         self._cluster_id = 0
@@ -376,11 +381,11 @@ class AsyncWatch(AsyncResource, AsyncIterator[Event]):
         """Returns the WatchRequest that creates the watch at its next revision."""
         self.created_at = 0
         self._partial = []
-        puts, deletes, prev_kv = self._options
-        filters = (b"" if puts else b"\0") + (b"" if deletes else b"\1")
-        return message(message(
-            self._key, self._range_end, self._next, True, filters, prev_kv, self.id, fragments
-        ) + self._stamps)
+        create = protos.WatchCreateRequest.encode(
+            key=self._key, range_end=self._range_end, start_revision=self._next,
+            progress_notify=True, filters=self._filters, prev_kv=self._prev_kv, watch_id=self.id,
+            fragment=fragments, stamps=self._stamps)
+        return protos.WatchRequest.encode(create_request=create)
 
     def _on_events(self, response: WatchResult, size: int) -> None:
         """Handles events, a fragment of events, or a progress notification."""
@@ -389,8 +394,11 @@ class AsyncWatch(AsyncResource, AsyncIterator[Event]):
             return
         if not self._events and not self._partial:
             self._waiting_bytes = 0
-        *_, prev_kv = self._options
-        key_values = len(response.events) * (1 + prev_kv) * (2 if self._stamps else 1)
+        key_values = len(response.events)
+        if self._prev_kv:
+            key_values *= 2
+        if self._stamps:        # a stamp is counted like another KeyValue
+            key_values *= 2
         self._waiting_bytes += size + key_values * KEY_VALUE_BYTES
         self._seen = max(self._seen, response.revision)
         events = self._partial

@@ -11,9 +11,10 @@ from urllib.request import urlopen
 import grpc
 import pytest
 
+from kvnode.base import protos
 from kvnode.base.codes import Kind
 from kvnode.client.client import Client
-from kvnode.client.messages import message, put_request
+from kvnode.client.messages import put_request
 from kvnode.proto import rpc_pb2 as rpcpb
 from tests.faults.history import Writers
 from tests.support.cluster import Cluster, serving
@@ -85,7 +86,7 @@ def test_every_member_reports_the_backup_age(cluster: Cluster) -> None:
     follower, age = cluster.followers()[0], 5000
     with Client(f"http://{follower.address}", timeout=60) as client:
         revision = client.status().header.revision
-        client.call(Kind.RECORD_BACKUP, message(age))
+        client.call(Kind.RECORD_BACKUP, protos.RecordBackupRequest.encode(age_seconds=age))
         assert client.status().header.revision == revision
     cluster.settle()
     for node in cluster.nodes:

@@ -23,12 +23,12 @@ import time
 from dataclasses import dataclass, field
 from typing import NamedTuple
 
+from kvnode.base import protos
 from kvnode.base.codes import Code, Kind
 from kvnode.base.errors import RequestError
 from kvnode.client.client import Client
 from kvnode.client.messages import (
     delete_range_request,
-    message,
     put_batch,
     put_request,
     range_request,
@@ -270,7 +270,7 @@ class Writer:
         if at <= self.model.compacting:
             return
         self.model.compacting = at
-        pending = start(self.client, Kind.COMPACT, message(at))
+        pending = start(self.client, Kind.COMPACT, protos.CompactionRequest.encode(revision=at))
         while not pending.done() and not self.ending.is_set():
             self.ending.wait(POLL_SECONDS)
         if outcome_of(pending) in DEFINITE:

@@ -14,13 +14,15 @@ from typing import Any
 
 import pytest
 
+from kvnode.base import protos
 from kvnode.base.codes import Code, Kind
 from kvnode.base.errors import AppliedError, RequestError, UnavailableError, UncertainError
 from kvnode.client import background, grpc_channel
 from kvnode.client.client import Client
 from kvnode.client.grpc_link import GrpcLink
 from kvnode.client.link import ConnectionLost
-from kvnode.client.messages import message
+from kvnode.client.messages import put_request
+from kvnode.proto import rpc_pb2
 from tests.support.collector import no_collection
 from tests.support.outcomes import call_all
 from tests.unit.client.grpc_stub import GrpcStub, Reply
@@ -267,7 +269,7 @@ def test_a_repeated_write_stays_in_doubt(stub: Callable[[Answer], GrpcStub], sec
     with Client(server.endpoint) as client:
         client.get("k")
         with pytest.raises(UncertainError):
-            client.call(Kind.PUT, message("k"), timeout=0.3, repeats=True)
+            client.call(Kind.PUT, put_request("k"), timeout=0.3, repeats=True)
 
 
 @pytest.mark.parametrize("succeeded", [None, True, False])
@@ -287,10 +289,10 @@ def test_tokens(stub: Callable[[Answer], GrpcStub]) -> None:
 
     def answer(path: str, token: str, body: bytes) -> Reply:
         if path.endswith("Authenticate"):
-            assert body == message("root", "pw")
+            assert body == protos.AuthenticateRequest.encode(name="root", password="pw")
             issued.append(f"t{len(issued)}")
             valid.append(issued[-1])
-            return message(None, issued[-1])
+            return rpc_pb2.AuthenticateResponse(token=issued[-1]).SerializeToString()
         if token not in valid:
             return 3, "etcdserver: revision of auth store is old"
         return b""
@@ -332,7 +334,7 @@ print(*({{"google", "grpc", "numpy", "zmq"}} & set(sys.modules)))
 
 def test_large_responses(stub: Callable[[Answer], GrpcStub]) -> None:
     """Several concurrent responses exceed the HTTP/2 frame size and initial window."""
-    body = message(None, [message(b"k", None, None, None, b"v" * 1_000_000)])
+    body = rpc_pb2.RangeResponse(kvs=[{"key": b"k", "value": b"v" * 1_000_000}]).SerializeToString()
     server = stub(lambda path, token, request: body)
     with Client(server.endpoint) as client:
         assert call_all(client, [(Kind.RANGE, b"")] * 5) == [body] * 5

@@ -23,15 +23,19 @@ PAIRS = {
     (result, NATIVE.get(Kind(kind)) or RPCS[REQUESTS[kind].rpc].response)
     for kind, result in RESULTS.items()
 } | {(RangePart, rpc_pb2.RangeStreamResponse)}
+RENAMED = {"revision_at": "revision", "range": "range_response", "permissions": "perm",
+           "type": "permType"}
 
 
 def expect(result: Any, message: Any) -> None:
     """Asserts that every field of `result` matches the protobuf message."""
-    for number, name in zip(result._numbers, result._types, strict=True):
+    for name, number in result._message_type.numbers.items():
         field = message.DESCRIPTOR.fields_by_number.get(number)
         if field is None:
             assert result._types[name].startswith("list[") and getattr(result, name) == []
             continue
+        is_same_name = name.replace("_", "") == field.name.replace("_", "").lower()
+        assert is_same_name or RENAMED[name] == field.name
         mine, theirs = getattr(result, name), getattr(message, field.name)
         if field.is_repeated:
             assert len(mine) == len(theirs)
@@ -54,7 +58,8 @@ def expect(result: Any, message: Any) -> None:
     ("result", "message"), sorted(PAIRS, key=str), ids=lambda one: str(one.__name__))
 def test_fields(result: type[Result], message: type[Message]) -> None:
     """No field is missing, and random messages decode to the same values."""
-    assert {field.number for field in message.DESCRIPTOR.fields} <= set(result._numbers)
+    numbers = set(result._message_type.numbers.values())
+    assert {field.number for field in message.DESCRIPTOR.fields} <= numbers
     rng = random.Random(7)
     for _ in range(30):
         one = message()

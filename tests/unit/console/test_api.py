@@ -10,9 +10,9 @@ from collections import Counter
 import pytest
 
 from kvnode import Client, Code, RequestError, delete, put
+from kvnode.base import protos
 from kvnode.base.codes import Kind
 from kvnode.base.limits import MIB
-from kvnode.client.messages import message
 from kvnode.console.names import name_of
 from tests.support.console import Console
 from tests.support.waiting import wait_until
@@ -283,7 +283,7 @@ def test_cluster(console: Console, store: Client) -> None:
     shows("alarms", [])
     assert console.get("cluster")["backup_age"] is None
     try:
-        store.call(Kind.RECORD_BACKUP, message(7200))
+        store.call(Kind.RECORD_BACKUP, protos.RecordBackupRequest.encode(age_seconds=7200))
     except RequestError as error:
         assert error.code == Code.UNKNOWN_KIND      # etcd
     else:

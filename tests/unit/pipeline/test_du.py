@@ -13,7 +13,6 @@ import pytest
 
 import kvnode
 from kvnode import pipeline
-from kvnode.client.messages import message
 from kvnode.client.results import KeyValue
 from kvnode.pipeline import Size, disk_usage
 from kvnode.pipeline.disk_usage import usage_of_records
@@ -22,7 +21,8 @@ from tests.unit.pipeline.store import StoreUnderTest, on_one_store
 
 def record(key: bytes, value: bytes | None) -> KeyValue:
     """Returns a put, or a deletion if there is no value."""
-    return KeyValue.decode(message(key, 2, 2, int(value is not None), value or b""))
+    return KeyValue(key=key, create_revision=2, mod_revision=2, version=int(value is not None),
+                    value=value or b"", lease=0, stamp=None)
 
 
 def compact(store: StoreUnderTest) -> int:

@@ -12,8 +12,9 @@ from kvnode._core.admission.memory_accounts import MemoryAccounts
 from kvnode._core.gateway.slow_requests import SlowRequests
 from kvnode._core.http2.connection import Http2
 from kvnode._core.shared.counters import APPLIED, COMMIT
+from kvnode.base import protos
 from kvnode.base.codes import Kind
-from kvnode.client.messages import message, op_txn, put_request, txn_request
+from kvnode.client.messages import batch, op_txn, put_request, txn_request
 from kvnode.server.gateway import slow_log
 from kvnode.server.gateway.slow_log import SlowLog, Stages, key_fields
 
@@ -79,12 +80,13 @@ def test_the_largest_stage_is_named_and_lines_are_bounded(
     (Kind.TXN, txn_request([kvnode.value("c") == "secret"]), {"key": "c", "parts": 1}),
     (Kind.TXN, txn_request([], [op_txn(txn_request([], [], [kvnode.delete("a", "b")])),
                                 kvnode.put("z", "")]), {"key": "a", "range-end": "b", "parts": 2}),
-    (Kind.TXN, message(None, b"\x78\0"), {"parts": 1}),
-    (Kind.TXN_BATCH, message(txn_request([], [kvnode.put("a", "")])), {"key": "a", "parts": 1}),
-    (Kind.PUT_BATCH, message(put_request("a", "secret")) * 3, {"key": "a", "parts": 3}),
-    (Kind.PUBLISH, message(None, b"deleted"), {"key": "deleted", "parts": 1}),
+    (Kind.TXN, txn_request(success=[b"\x78\0"]), {"parts": 1}),
+    (Kind.TXN_BATCH, batch([txn_request([], [kvnode.put("a", "")])]), {"key": "a", "parts": 1}),
+    (Kind.PUT_BATCH, batch([put_request("a", "secret")] * 3), {"key": "a", "parts": 3}),
+    (Kind.PUBLISH, protos.PublishRequest.encode(deletes=[b"deleted"]),
+     {"key": "deleted", "parts": 1}),
     (Kind.PUT, b"\xff", {}),
-    (Kind.LEASE_GRANT, message(5), {}),
+    (Kind.LEASE_GRANT, protos.LeaseGrantRequest.encode(TTL=5), {}),
 ])
 def test_keys(kind: Kind, body: bytes, fields: dict[str, object]) -> None:
     assert key_fields(kind, body) == fields
