@@ -68,7 +68,10 @@ class Addresses:
             await asyncio.wait(
                 [lookup], timeout=REFRESH_SECONDS if endpoint in self._known else None)
             if endpoint not in self._known:
-                raise await lookup or AssertionError
+                error = await lookup
+                assert error is not None
+                raise error
+            # The address that has just failed comes last.
             self._untried = sorted(self._known[endpoint], key=lambda one: one == self._left)
         return self._untried[0]
 

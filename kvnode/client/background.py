@@ -97,7 +97,7 @@ class LoopThread:
         self.running.pop(future)._finish(future.result() if error is None else None, error)
 
     def _run(self) -> None:
-        if next(self._starts):
+        if next(self._starts) > 0:      # another thread was first; `next` is atomic
             return
         self.ident = get_ident()
         threads.job_starter.set(self._job_starter)
@@ -189,8 +189,10 @@ class Pending(Generic[T]):
         for future in [one for one, call in self._thread.running.items() if call is self]:
             future.cancel()
             await asyncio.wait([future])
-        if undo is not None and self._outcome is not None and self._outcome[1] is None:
-            await undo(self._outcome[0])
+        if undo is not None and self._outcome is not None:
+            result, error = self._outcome
+            if error is None:
+                await undo(result)
 
 
 def _refuse_to_block(thread: LoopThread) -> None:

@@ -81,7 +81,8 @@ async def look_up(endpoint: Endpoint) -> list[Endpoint]:
     if ":" in endpoint.host or re.fullmatch(r"(\d+\.){3}\d+", endpoint.host):
         return [endpoint]
     try:
-        return [endpoint._replace(host=str(found[4][0])) for found in await in_thread(find)]
+        addresses = [address for *_, address in await in_thread(find)]
+        return [endpoint._replace(host=str(host)) for host, *_ in addresses]
     except UnicodeError as error:
         raise socket.gaierror(socket.EAI_NONAME, "the host name is not valid") from error
 

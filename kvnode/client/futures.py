@@ -6,6 +6,8 @@ import asyncio
 from collections import deque
 from typing import Any
 
+_DEADLINE, _FUTURE = 0, 1       # Every call makes such a pair, and a NamedTuple is slower to make.
+
 
 class Deadlines:
     """Completes futures with a fixed result if they are still pending at their deadlines.
@@ -23,11 +25,11 @@ class Deadlines:
     def add(self, deadline: float, future: Any) -> None:
         """Adds a future. `deadline` is on the loop's clock."""
         queue = self._queue
-        while queue and queue[0][1].done():
+        while queue and queue[0][_FUTURE].done():
             queue.popleft()
         if self._timer_at is None:
             self._set_timer(deadline)
-        elif deadline < (queue[-1][0] if queue else self._timer_at):
+        elif deadline < (queue[-1][_DEADLINE] if queue else self._timer_at):
             # The shared timer would fire too late for this deadline.
             timer = self._loop.call_at(deadline, resolve, future, self._result)
             future.add_done_callback(lambda _: timer.cancel())
@@ -40,11 +42,15 @@ class Deadlines:
 
     def _expire(self) -> None:
         self._timer_at = None
-        now, queue = self._loop.time(), self._queue
-        while queue and (queue[0][0] <= now or queue[0][1].done()):
-            resolve(queue.popleft()[1], self._result)
-        if queue:
-            self._set_timer(queue[0][0])
+        now = self._loop.time()
+        queue = self._queue
+        while queue:
+            deadline, future = queue[0]
+            if deadline > now and not future.done():
+                self._set_timer(deadline)
+                return
+            queue.popleft()
+            resolve(future, self._result)
 
 
 def resolve(future: Any, result: Any = None) -> None:

@@ -180,7 +180,8 @@ class GrpcChannel(asyncio.BufferedProtocol):
             self._transport.write(data)
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        self._transport, self._buffer = transport, memoryview(bytearray(READ_BYTES))
+        self._transport = transport
+        self._buffer = memoryview(bytearray(READ_BYTES))
         self.resume_writing()
 
     def pause_writing(self) -> None:
@@ -193,14 +194,17 @@ class GrpcChannel(asyncio.BufferedProtocol):
     def connection_lost(self, error: Exception | None) -> None:
         if self._transport is not None:
             # A closed channel may wait for the garbage collector for hours.
-            self._writable, self._transport, self._buffer = False, None, _NO_BUFFER
+            self._writable = False
+            self._transport = None
+            self._buffer = _NO_BUFFER
             self._fail(describe_failure(error))
 
     def get_buffer(self, size_hint: int) -> memoryview:
         return self._buffer
 
     def buffer_updated(self, size: int) -> None:
-        self.last_received, self._silent_heartbeats = self._loop.time(), 0
+        self.last_received = self._loop.time()
+        self._silent_heartbeats = 0
         try:
             events = self._calls.receive(self._buffer[:size])
         except ValueError as error:

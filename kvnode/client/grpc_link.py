@@ -19,7 +19,7 @@ import asyncio
 from collections import Counter
 from collections.abc import Sequence
 from ssl import SSLContext
-from typing import Any
+from typing import Any, NamedTuple
 
 from kvnode._core.client.grpc_calls import LOST, UNPROCESSED
 from kvnode._core.codec.messages import decode_fields
@@ -51,11 +51,18 @@ _INTERRUPTED = "context deadline exceeded", "context canceled"
 _LEADER = (b"hasleader", b"true")
 """Metadata that makes a member without a leader refuse at once instead of waiting for one."""
 
+
+class _Rpc(NamedTuple):
+    path: bytes
+    repeats: bool       # it is safe to resend
+    needs_leader: bool
+
+
 RPCS = {
-    kind: (row.rpc.encode(), row.repeats, "/etcdserverpb.Maintenance/" not in row.rpc)
+    kind: _Rpc(row.rpc.encode(), row.repeats,
+               needs_leader="/etcdserverpb.Maintenance/" not in row.rpc)
     for kind, row in REQUESTS.items() if "." in row.rpc      # the others are native only
 }
-"""For each kind: its path, whether it is safe to resend, and whether it needs a leader."""
 
 
 class GrpcLink(Link):
@@ -132,12 +139,12 @@ class GrpcLink(Link):
                 raise uncertain_if(in_doubt or (unexplained and not reads), error)
             in_doubt |= error.in_doubt and not reads
             if in_doubt and not safe:
-                raise uncertain_if(True, error)
+                raise uncertain_if(in_doubt, error)
             if safe and self._addresses.all_refused(refusals):
                 wants_leader = False        # a serializable Txn works without a leader
 
     async def stream(self, kind: Kind) -> GrpcStream:
-        path = _rpc(kind)[0]
+        path = _rpc(kind).path
         channel = await self._wait_channel(None)
         assert channel is not None
         token = self._token
@@ -319,7 +326,7 @@ class GrpcLink(Link):
         if login.user:
             response = self.loop.create_future()
             body = protos.AuthenticateRequest.encode(name=login.user, password=login.password)
-            channel.call(RPCS[Kind.AUTHENTICATE][0], body, (), response)
+            channel.call(RPCS[Kind.AUTHENTICATE].path, body, (), response)
             status, payload = await response
             if status == 0:
                 token = AuthenticateResult.decode(payload).token
@@ -339,7 +346,7 @@ def _is_refusal(error: RequestError) -> bool:
     return error.code is not Code.MALFORMED or "unmarshal" in error.text
 
 
-def _rpc(kind: Kind) -> tuple[bytes, bool, bool]:
+def _rpc(kind: Kind) -> _Rpc:
     if kind not in RPCS:
         raise RequestError(
             Code.UNKNOWN_KIND, "etcd's API lacks it; use the native port (tcp://HOST:2382)")

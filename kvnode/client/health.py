@@ -52,6 +52,7 @@ class HealthCheck:
         if self._thread is not None:    # a thread can't be stopped, so they must not pile up
             await asyncio.wait([self._thread])
         self._thread = asyncio.ensure_future(in_thread(function))
+        # Fetch the error, so that asyncio does not log it if the check has timed out by then.
         self._thread.add_done_callback(lambda done: done.cancelled() or done.exception())
         await asyncio.wait([self._thread])
         return self._thread.result()

@@ -135,7 +135,9 @@ class AsyncLease(AsyncResource):
 
     def _renewed(self, at: float, ttl: int) -> None:
         """Records that the lease lasts for `ttl` seconds from time `at`."""
-        self.ttl, self._renewed_at, self._alive_until = ttl, at, at + ttl
+        self.ttl = ttl
+        self._renewed_at = at
+        self._alive_until = at + ttl
         if self._timer is not None:
             self._timer.cancel()
         self._timer = self._link.loop.call_at(self._alive_until, self._notify_lost)

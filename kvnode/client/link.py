@@ -81,11 +81,13 @@ class OutageLog:
     def note(self, now: float, reason: str) -> None:
         """Records a round in which every endpoint failed. `reason` is the last failure."""
         if now > self._last + FAILURES_RESET_SECONDS:
-            self._rounds, self._next, self._warnings = 0, now, 0
+            self._rounds = 0
+            self._warn_at = now
+            self._warnings = 0
         self._last = now
         self._rounds += 1
-        if self._rounds > 2 and now >= self._next:
-            self._next = now + OUTAGE_WARNINGS.limit(self._warnings)
+        if self._rounds > 2 and now >= self._warn_at:
+            self._warn_at = now + OUTAGE_WARNINGS.limit(self._warnings)
             self._warnings += 1
             logging.getLogger("kvnode.client").warning("still trying to connect: %s", reason)
 
@@ -231,9 +233,11 @@ class Link:
             raise CallerError("this object was opened before a fork: open it again in the child")
 
     def _connect_timeout(self) -> float:
-        """Returns the seconds for the next handshake. An only member gets more from the start."""
+        """Returns the seconds for the next handshake. A single member gets more from the start."""
         count = len(self._addresses)
-        rounds = self._connect_timeouts // count + (count == 1)
+        rounds = self._connect_timeouts // count
+        if count == 1:
+            rounds += 1
         return CONNECT_SECONDS.limit(rounds)
 
     def _connect_timed_out(self, reason: str) -> ConnectionLost:
@@ -245,7 +249,7 @@ class Link:
         return ConnectionLost(f"{endpoint.url}: {reason}")
 
     def _silence_limit(self) -> int:
-        """Returns the heartbeats for which a member may be silent. An only member gets more."""
+        """Returns the heartbeats for which a member may be silent. A single member gets more."""
         return SILENT_HEARTBEATS * (2 if len(self._addresses) == 1 else 1)
 
     def timeout_error(self, in_doubt: bool) -> PeerError:

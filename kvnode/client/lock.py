@@ -168,7 +168,8 @@ class AsyncLock(ClientPart):
         if self._watching is not None:
             self._watching.cancel()
             self._watching = None
-        lease, self._lease, self._waits_for = self._lease, None, None
+        lease = self._lease
+        self._lease = self._waits_for = None
         if lease is not None:
             await lease.close()     # this deletes the key
 
@@ -200,7 +201,7 @@ class AsyncLock(ClientPart):
     async def _enqueue(self) -> tuple[int, bool]:
         """Puts the key with a new lease. Returns its revision, and whether it is known to lead."""
         self._lease = AsyncLease(
-            self._link, self._ttl, 0, self._on_lease_lost, self._watches.timeout)
+            self._link, self._ttl, id=0, on_lost=self._on_lease_lost, timeout=self._watches.timeout)
         await self._lease.open()
         self.key = b"%b/%x" % (self.name, self._lease.id)
         write = put(self.key, self.value, lease=self._lease.id)
@@ -332,7 +333,8 @@ class AsyncElection(ClientPart):
 
     async def leader(self) -> KeyValue | None:
         """Returns the leader's key and value, or None if there is no leader."""
-        return (await self._read_leader())[0]
+        leader, _ = await self._read_leader()
+        return leader
 
     async def observe(self) -> AsyncGenerator[KeyValue | None, None]:
         """Yields the result of `leader`, now and after each change."""

@@ -220,7 +220,8 @@ class AsyncMirror(MirrorView, AsyncResource):
         """Reads the range again in a forked child, whose copy may be hours old."""
         self._watches, self._link = watches, watches.link
         self._kvs = {key: kv for key, kv in self._kvs.items() if kv is not None}
-        self._changed, self._writing = asyncio.Event(), None
+        self._changed = asyncio.Event()
+        self._writing = None
         for reader in self._readers:
             reader._changed = asyncio.Event()
         if self._task is not None and not self._task.done():
@@ -245,7 +246,8 @@ class AsyncMirror(MirrorView, AsyncResource):
                 pass
             except Exception as error:      # this includes the errors of a token function
                 self._started.set()
-                if is_new := logged != str(error):
+                is_new = logged != str(error)
+                if is_new:
                     logged = str(error)
                     logging.getLogger("kvnode").warning(
                         "the mirror of %r is not current: %s", self._key, error)
@@ -256,16 +258,18 @@ class AsyncMirror(MirrorView, AsyncResource):
     async def _load(self, timeout: float | None = None) -> Header:
         """Reads the range at one revision, applies the differences, and returns the header."""
         found: dict[bytes, KeyValue] = {}
-        key, revision, more = self._key, 0, True
+        key = self._key
+        revision = 0        # the first page fixes it
         headers: list[Header] = []
-        while more:
+        while True:
             body = range_request(key, self._range_end, limit=PAGE_KEYS, revision=revision)
             page = await self._link.request(Kind.RANGE, body, timeout)
             found.update((kv.key, kv) for kv in page.kvs)
             headers.append(page.header)
             revision = headers[0].revision
-            more = page.more
-            key = page.kvs[-1].key + b"\0" if more else key
+            if not page.more:
+                break
+            key = page.kvs[-1].key + b"\0"
         events = [      # a replaced store may have another value at the same revision
             Event(type="PUT", kv=kv, prev_kv=None) for key, kv in found.items()
             if self._kvs.get(key) != kv
@@ -293,7 +297,8 @@ class AsyncMirror(MirrorView, AsyncResource):
         for key, kv in changed.items():
             if kv is None:
                 del self._kvs[key]
-        self._count, self._revision = len(self._kvs), revision
+        self._count = len(self._kvs)
+        self._revision = revision
         for reader in list(self._readers):
             reader._add(events)
         self._current_at = time.time()
@@ -313,7 +318,9 @@ class AsyncMirror(MirrorView, AsyncResource):
                 kvs, self._revision, self._current_at = await in_thread(self._cache.load)
             except CallerError as error:
                 raise UnavailableError(f"{outage}; and {error}") from None
-            self._kvs, self._count, self._stale = {kv.key: kv for kv in kvs}, len(kvs), True
+            self._kvs = {kv.key: kv for kv in kvs}
+            self._count = len(kvs)
+            self._stale = True
             logging.getLogger("kvnode").warning(
                 "the keys under %r are stale: the cache %s has revision %d, and is %s old (%s)",
                 self._name, self._cache.path, self._revision, _in_words(self.age), outage)
@@ -397,7 +404,8 @@ class AsyncChanges(AsyncIterator[Event]):
             if event.type == "DELETE" and known is None:
                 self._missed[key] = None    # the reader may have seen it in the mirror itself
                 if len(self._missed) > MISSED_KEYS_MAX:
-                    del self._waiting[self._missed.popitem(last=False)[0]]
+                    oldest, _ = self._missed.popitem(last=False)
+                    del self._waiting[oldest]
         self._changed.set()
 
     def _end(self) -> None:

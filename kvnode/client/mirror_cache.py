@@ -82,9 +82,10 @@ class MirrorCache:
         while at < len(records):
             key_size, size, created, modified, version, lease = _RECORD.unpack_from(records, at)
             key_at = at + _RECORD.size
-            at = key_at + key_size + size
+            value_at = key_at + key_size
+            at = value_at + size
             kvs.append(KeyValue(
-                key=records[key_at : at - size], value=records[at - size : at], version=version,
+                key=records[key_at:value_at], value=records[value_at:at], version=version,
                 create_revision=created, mod_revision=modified, lease=lease, stamp=None))
         return Contents(kvs, head["revision"], head["time"])
 
@@ -94,7 +95,9 @@ class MirrorCache:
                 status = os.fstat(file.fileno())
                 if status.st_uid not in (0, os.geteuid()) or status.st_mode & 0o022:
                     raise self._unusable("another user may have written it")
-                first, checksum, body = file.readline().strip(), file.readline(), file.read()
+                first = file.readline().strip()
+                checksum = file.readline()
+                body = file.read()
         except OSError as error:
             raise self._unusable(str(error.strerror)) from None
         format = first.removeprefix(_MAGIC)

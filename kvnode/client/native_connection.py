@@ -109,7 +109,8 @@ class NativeConnection:
                 return
             # A message is one frame. The decoder rejects the parts of a multi-frame message.
             message = self._socket.recv()
-            self.last_received, self.silent_heartbeats = self._loop.time(), 0
+            self.last_received = self._loop.time()
+            self.silent_heartbeats = 0
             try:
                 whole = self._joiner.add(message)
             except DecodeError as error:

@@ -68,7 +68,7 @@ LATE_PONGS = 2
 """A request is resent on a new connection after this many PONGs have overtaken its response."""
 BYTES_PER_PONG = 2 << 20
 """A large request takes long to replicate, so it may wait one more PONG for each so many bytes."""
-STALE_SECONDS = Limit.SILENT_MS / 3000
+STALE_SECONDS = Limit.SILENT_MS / 1000 / 3
 """An idle connection is replaced after this long, well before the gateway would drop it."""
 BACKOFF = Backoff(0.04, 1.6)    # jitter may halve a pause, and the protocol asks for at least 20 ms
 
@@ -221,9 +221,8 @@ class NativeLink(Link):
             if connection is not None and self._should_switch():
                 self._resume_at = 0.0
                 raise ConnectionLost(f"{connection.endpoint}: {self._last_error}")
-            if connection is not None and waiting and not (self._sent or self._streams) and (
-                now - connection.last_sent > STALE_SECONDS
-            ):
+            was_idle = not (self._sent or self._streams)
+            if connection and waiting and was_idle and now - connection.last_sent > STALE_SECONDS:
                 self._disconnect(None)
                 connection = None
             if self._resume_at > now:
@@ -232,7 +231,7 @@ class NativeLink(Link):
                 if waiting:
                     self._connect()
             elif self._handshaken:
-                if self._session_lost and not any(r.sequence for r in self._sent.values()):
+                if self._session_lost and not any(one.sequence for one in self._sent.values()):
                     self._renew_session()
                 if self._needs_session and not self._session.number:
                     self._start_handshake()
@@ -467,13 +466,13 @@ class NativeLink(Link):
                 again.append(request)
             else:
                 self._fail(request, UncertainError(f"{error or self._last_error}; {IN_DOUBT}"))
-        again.sort(key=lambda r: (r.sequence == 0, r.sequence, r.id))
+        again.sort(key=lambda request: (request.resend_order(), request.id))
         self._queue.extendleft(reversed(again))
         self._sent.clear()
 
     def _renew_session(self) -> None:
         """Replaces a session that the cluster has ended. Its writes can no longer be executed."""
-        self._queue = deque(sorted(self._queue, key=lambda r: (r.sequence == 0, r.sequence)))
+        self._queue = deque(sorted(self._queue, key=Request.resend_order))
         for request in [*self._sent.values(), *self._queue]:
             if request.sequence and request.in_doubt:
                 self._fail(request, UncertainError(f"the session has ended; {IN_DOUBT}"))
@@ -489,7 +488,8 @@ class NativeLink(Link):
         queue, session = self._queue, self._session
         while queue and not self._session_lost:
             batch: list[Request] = []
-            size, space = 0, min(MESSAGE_BYTES, self._credit - self._inflight_bytes)
+            size = 0
+            space = min(MESSAGE_BYTES, self._credit - self._inflight_bytes)
             while queue:
                 request = queue[0]
                 if request.future.done():
@@ -513,7 +513,7 @@ class NativeLink(Link):
                 batch.append(request)
             if not batch:
                 return
-            items = [(r.id, r.kind, r.sequence, r.body) for r in batch]
+            items = [(one.id, one.kind, one.sequence, one.body) for one in batch]
             connection.send(native.encode_requests(session.number, session.advance(), items))
             self._inflight_bytes += size
             for request in batch:

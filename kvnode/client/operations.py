@@ -97,9 +97,12 @@ class Operations:
                     yield part
                 return
             except (ConnectionLost, RequestError) as error:
-                refusals += bool(error.code)
-                if started or (error.code and not self._link.renew_login(error.code, refusals)):
+                if started:
                     raise
+                if error.code:
+                    refusals += 1
+                    if not self._link.renew_login(error.code, refusals):
+                        raise
             finally:
                 stream.close()
 

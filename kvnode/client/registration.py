@@ -31,16 +31,17 @@ from kvnode.client.resource import AsyncResource
 OUTAGE_WAIT_SECONDS = 0.5
 """How long closing waits for a store that has not responded for a whole TTL."""
 
-_ADDRESS = re.compile(r"(?:\[([0-9a-fA-F:.]+)\]|([\w.-]+)):(\d{1,5})", re.ASCII)
+_ADDRESS = re.compile(
+    r"(?:\[(?P<ipv6>[0-9a-fA-F:.]+)\]|(?P<host>[\w.-]+)):(?P<port>\d{1,5})", re.ASCII)
 _DNS_NAME = re.compile(r"(?:[\w-]{1,63}\.)*[\w-]{1,63}\.?", re.ASCII)
 
 
 def entry_for(name: str, address: str, dns: str, dns_path: str, ttl: int) -> dict[str, str]:
     """Returns the keys of an entry, with their values. Errors: ValueError."""
     found = _ADDRESS.fullmatch(address)
-    if not found or not 0 < int(found[3]) < 65536:
+    if not found or not 0 < int(found["port"]) < 65536:
         raise ValueError(f"the address must be HOST:PORT or [IPV6]:PORT, not {address!r}")
-    host = found[1] or found[2]
+    host = found["ipv6"] or found["host"]
     if not host.strip("0.:"):
         raise ValueError(f"others can't connect to {host}; give an address of this machine")
     if not name.strip("/"):
@@ -51,7 +52,7 @@ def entry_for(name: str, address: str, dns: str, dns_path: str, ttl: int) -> dic
             raise ValueError(f"{dns!r} is not a DNS name")
         labels = [*reversed(dns.rstrip(".").split(".")), re.sub(r"\W", "-", address).strip("-")]
         keys.append(f"/{dns_path.strip('/')}/{'/'.join(labels).lower()}")
-    value = {"Op": 0, "Addr": address, "host": host, "port": int(found[3]), "ttl": ttl}
+    value = {"Op": 0, "Addr": address, "host": host, "port": int(found["port"]), "ttl": ttl}
     return dict.fromkeys(keys, json.dumps(value))
 
 
@@ -128,7 +129,8 @@ class AsyncRegistration(AsyncResource):
                     raise
                 problem = str(error)
         if problem != self._problem:
-            self._problem, log = problem, logging.getLogger("kvnode")
+            self._problem = problem
+            log = logging.getLogger("kvnode")
             if problem:
                 log.warning("%s is not registered: %s", self.key, problem)
             else:
@@ -138,12 +140,18 @@ class AsyncRegistration(AsyncResource):
         """Writes the keys that are due. Returns "", or why the entry is not ours."""
         if self._lease is None or self._lease.lost:
             await self._withdraw()
-            self._lease = await AsyncLease(self._link, self._ttl, 0, None, self._timeout)
-        due, unchanged, taken = list(self._entry), [], False
-        if self._written_with:
-            read, due = await self._txn([], [get(key) for key in due]), []
+            self._lease = await AsyncLease(
+                self._link, self._ttl, id=0, on_lost=None, timeout=self._timeout)
+        due: list[str] = []     # the keys to write
+        unchanged = []          # the conditions of that write
+        taken = False           # another instance has one of the keys
+        if not self._written_with:      # the first write replaces whatever is there
+            due = list(self._entry)
+        else:
+            read = await self._txn([], [get(key) for key in self._entry])
             for key, found in zip(self._entry, read.responses, strict=True):
-                holder, revision = next(((kv.lease, kv.mod_revision) for kv in found.kvs), (0, 0))
+                holder = found.kvs[0].lease if found.kvs else 0
+                revision = found.kvs[0].mod_revision if found.kvs else 0
                 if holder == self._lease.id:
                     continue
                 # Our last lease may have outlived an outage. A key without one would stay for ever.
@@ -154,7 +162,8 @@ class AsyncRegistration(AsyncResource):
                     taken = True
         if due:
             puts = [put(key, self._entry[key], lease=self._lease) for key in due]
-            taken |= not (await self._txn(unchanged, puts)).succeeded
+            if not (await self._txn(unchanged, puts)).succeeded:
+                taken = True
             self._written_with = self._lease.id
         return "another instance has replaced the entry" if taken else ""
 
@@ -165,6 +174,7 @@ class AsyncRegistration(AsyncResource):
     async def _withdraw(self, seconds: float | None = None) -> None:
         """Ends the lease. If the caller is cancelled, the next call waits for the same request."""
         if self._lease is not None:
-            self._revoking, self._lease = self._link.spawn(self._lease.close()), None
+            self._revoking = self._link.spawn(self._lease.close())
+            self._lease = None
         if self._revoking is not None:
             await asyncio.wait([self._revoking], timeout=seconds)

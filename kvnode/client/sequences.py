@@ -37,6 +37,10 @@ class Request:
         self.patience = 1       # a factor for its time limits, doubled whenever it misses one
         self.repeats = repeats  # it is safe to resend after an unanswered attempt
 
+    def resend_order(self) -> float:
+        """A sort key: writes by their sequence numbers, and then the requests without one."""
+        return self.sequence or float("inf")
+
 
 class Session:
     """Tracks the sequence numbers of one session's writes."""

@@ -36,7 +36,8 @@ async def run_check(command: str, seconds: float) -> None:
         with suppress(BlockingIOError):
             output[:] = (output + os.read(reader, _PIPE_BYTES))[-OUTPUT_BYTES_MAX:]
 
-    loop, output = asyncio.get_running_loop(), bytearray()
+    loop = asyncio.get_running_loop()
+    output = bytearray()
     reader, writer = os.pipe()
     try:
         os.set_blocking(reader, False)

@@ -30,7 +30,9 @@ def save(parts: Iterable[SnapshotPart], path: Path) -> str:
 
 def receive(parts: Iterable[SnapshotPart], file: BinaryIO) -> str:
     """Like `save`, but writes to an open file."""
-    version, digest, tail = "", hashlib.sha256(), b""
+    version = ""
+    digest = hashlib.sha256()
+    tail = b""
     for part in parts:
         version = part.version or version
         blob = part.blob

@@ -68,7 +68,7 @@ def _start_beside_gevent(gevent: Any, job: Job) -> Wait:
             running.release()
 
     start(run, ())
-    return partial(running.acquire, True)
+    return lambda seconds: running.acquire(timeout=seconds)
 
 
 def new_wakeup() -> tuple[Wait, Job]:
@@ -77,7 +77,7 @@ def new_wakeup() -> tuple[Wait, Job]:
     if gevent is None:
         lock = threading.Lock()
         lock.acquire()
-        return partial(lock.acquire, True), lock.release
+        return partial(lock.acquire, True), lock.release    # acquire(blocking, timeout)
     event = gevent.event.Event()
     return event.wait, partial(gevent.get_hub().loop.run_callback_threadsafe, event.set)
 

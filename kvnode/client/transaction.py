@@ -41,7 +41,8 @@ class AsyncTransaction(ClientPart):
         """Returns the key's value, or None if the key doesn't exist."""
         key = as_bytes(key)
         if key in self._written:
-            return self._written[key][0]
+            value, _lease = self._written[key]
+            return value
         if key not in self._read:
             request = range_request(key, revision=self.revision)
             try:

@@ -124,7 +124,8 @@ class WatchStream:
         loop = self.link.loop
         failures = 0
         while True:
-            started, self._had_events = loop.time(), False
+            started = loop.time()
+            self._had_events = False
             with suppress(PeerError):
                 self._fragments = await self.link.wants_fragments(self.timeout)
                 await self._follow(await self.link.stream(Kind.WATCH))
@@ -321,7 +322,8 @@ class AsyncWatch(AsyncResource, AsyncIterator[Event]):
         if not self._next:
             header = await self._read_header(self._stream.timeout)
             start = await first_revision(self._link, self._start, self._stream.timeout)
-            self._next = self._next or start or header.revision + 1
+            if not self._next:      # another task may have set it meanwhile
+                self._next = start or header.revision + 1
 
     async def _read_header(self, timeout: float | None) -> Header:
         """Returns the header of a linearizable read."""
@@ -367,7 +369,8 @@ class AsyncWatch(AsyncResource, AsyncIterator[Event]):
         await wait_next(self._changed)
 
     def _leave(self) -> None:
-        id, self.id, self.created_at = self.id, 0, 0
+        id = self.id
+        self.id = self.created_at = 0
         if id and not self._link.inherited:
             self._stream.drop(id)
 
