@@ -83,12 +83,21 @@ class Backup:
     format: int = FORMAT
 
     @property
+    def has_damaged_manifest(self) -> bool:
+        """If so, only `name` is known."""
+        return not self.cluster
+
+    @property
     def encrypted(self) -> bool:
         return any(map(is_encrypted, self.parts))
 
 
 def _decode_manifest(name: str, data: bytes) -> Backup:
-    """Errors: ValueError, TypeError, KeyError or RecursionError (4); CallerError (5)."""
+    """Parses and checks a manifest.
+
+    Errors: ValueError, TypeError, KeyError or RecursionError if it is damaged. CallerError if it
+    has another format.
+    """
     row = json.loads(data)
     require_format(name + _MANIFEST, row["format"], FORMAT)
     backup = Backup(**{**row, "parts": tuple(row["parts"])})
@@ -126,7 +135,7 @@ class Archive:
     def backups(self) -> list[Backup]:
         """Returns the complete backups, oldest first.
 
-        A backup with a damaged manifest has an empty cluster id and fails `verify`.
+        A backup with a damaged manifest is listed too, and fails `verify`.
         Errors: CallerError if a manifest has another format.
         """
         found = []
@@ -138,7 +147,8 @@ class Archive:
                 except FileNotFoundError:
                     continue         # removed meanwhile
                 except (ValueError, TypeError, KeyError, RecursionError):
-                    found.append(Backup(0, "", 0, 0, 0, bytes=-1, version="", name=name))
+                    found.append(Backup(taken=0, cluster="", revision=0, compacted=0, keys=0,
+                                        bytes=-1, version="", name=name))
         return sorted(found, key=lambda backup: backup.number)
 
     def has(self, backup: Backup) -> bool:
@@ -202,15 +212,16 @@ class Archive:
 
         Returns False if it could check only the checksums, because there is no private key.
         """
-        if not backup.cluster:
+        if backup.has_damaged_manifest:
             raise CorruptionError("the manifest is invalid; remove it", backup.name + _MANIFEST)
-        if readable := self.keys.decrypts or not backup.encrypted:
+        readable = self.keys.decrypts or not backup.encrypted
+        if readable:
             complete = sum(map(len, self.read(backup))) == backup.bytes
         else:
             for part in backup.parts:
                 with _must_exist(path := f"{backup.name}/{part}"):
                     check_sum(path, self.storage.read(path))
-            complete = len(backup.parts) == -(-backup.bytes // PART_BYTES)
+            complete = len(backup.parts) == (backup.bytes + PART_BYTES - 1) // PART_BYTES
         if not complete:
             raise CorruptionError("the backup's size does not match its manifest", backup.name)
         return readable
@@ -221,10 +232,11 @@ class Archive:
         `newest` was just taken and is always kept. Abandoned unfinished backups are removed too.
         The archiver's snapshots don't count, and stay.
         """
-        own = [backup for backup in self.backups()
-               if backup.cluster == newest.cluster and backup.name != newest.name
-               and not backup.timeline]
-        removed = own[: max(0, len(own) + 1 - count)]
+        older = [backup for backup in self.backups()
+                 if backup.cluster == newest.cluster and backup.name != newest.name
+                 and not backup.timeline]
+        total = len(older) + 1      # with `newest`
+        removed = older[: max(0, total - count)]
         for backup in removed:
             self.remove(backup)
         self.remove_abandoned(newest)

@@ -78,7 +78,8 @@ class Archiver:
         self._unknown_leases: set[int] = set()
         self._capture: ChangeCapture | None = None
         self._timeline = ""
-        self._stored = Probe(0, 0, 0.0, 0, 0)   # the newest probe that `_timeline` has reached
+        # The newest probe that `_timeline` has reached.
+        self._stored = Probe(cluster=0, revision=0, monotonic=0.0, own_ms=0, node_ms=0)
         self._advanced = asyncio.Event()        # set whenever `_stored` changes
         self._snapshot: Backup | None = None    # the newest one, if changes lead on from it
         self._checked = 0                       # the revision up to which they were last seen
@@ -138,7 +139,7 @@ class Archiver:
         now = await client.probe()
         tail = await in_thread(partial(self._resumer.find_tail, f"{now.cluster:x}", now.revision))
         self._archive.refuse_plain_text_after(tail.name)
-        if tail.name and not self._timeline:        # A restart must not hide the lag.
+        if tail.is_stored and not self._timeline:        # A restart must not hide the lag.
             self._safe_at = min(self._safe_at, now.monotonic - (now.time_ms - tail.end_ms) / 1000)
         # A slow link may need longer for one message, so each failure doubles the patience.
         patience = Backoff(capture.STALL_SECONDS, 32 * capture.STALL_SECONDS)
@@ -150,7 +151,7 @@ class Archiver:
         except (CompactedError, StoreReplacedError) as error:
             # If a compaction has overtaken this watch, another archiver may have kept up.
             was_overtaken = isinstance(error, CompactedError) and current.continues
-            if was_overtaken or not current.tail.name:
+            if was_overtaken or not current.tail.is_stored:
                 raise
             self._resumer.end(tail.timeline)
             self._log(f"the cluster does not continue timeline {tail.timeline} after revision "
@@ -222,6 +223,7 @@ class Archiver:
 
     async def _maybe_take_snapshot(self, client: Client) -> None:
         status = await in_thread(client.auth_status)
+        # One number for both, so that a change of either makes a snapshot due.
         users = status.auth_revision << 1 | status.enabled
         if self._snapshot and self._is_due(users):
             await self._find_snapshot()     # Another archiver may have taken it.

@@ -46,6 +46,6 @@ def cause_of(error: Exception) -> Cause:
             if sign in details:
                 return Cause(text, is_transient)
     if invalid := re.search(r"InvalidCertificate\( (?:Other\w*\( )*(\w+)", details):
-        return Cause(f"the server's certificate is invalid: {invalid[1]}", False)
+        return Cause(f"the server's certificate is invalid: {invalid[1]}", is_transient=False)
     messages = re.findall(r'(?:message|error): "([^"]+)"', details)     # from the operating system
-    return Cause(": ".join([summary, *messages[-1:]]), "HttpError" in details)
+    return Cause(": ".join([summary, *messages[-1:]]), is_transient="HttpError" in details)

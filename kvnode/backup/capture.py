@@ -100,7 +100,7 @@ class WatchClient(AsyncClient):
                     raise
                 self._is_etcd = True
         header = (await self.range(NO_KEY)).header
-        return Probe(header.cluster_id, header.revision, *started, 0)
+        return Probe(header.cluster_id, header.revision, *started, node_ms=0)
 
     async def watch_stream(self) -> Stream:
         async with asyncio.timeout(self.timeout):
@@ -125,7 +125,7 @@ class ChangeCapture:
         log: Callable[[str], None], stall_seconds: float,
     ) -> None:
         self.tail = tail
-        self.events = ChangeBuffer(tail.last, keep_first=not tail.name)
+        self.events = ChangeBuffer(tail.last, keep_first=not tail.is_stored)
         self.continues = False          # the fingerprint has been compared
         self.archived = tail.last       # a revision that any archiver has stored in the timeline
         self._client = client
@@ -196,7 +196,8 @@ class ChangeCapture:
                 if events.opening and not self.continues:
                     self._resume(Fingerprints(*events.opening))
             while self._probes and self._probes[0].revision <= events.last:
-                self._reached, self._heard_at = self._probes.popleft(), time.monotonic()
+                self._reached = self._probes.popleft()
+                self._heard_at = time.monotonic()
             if events.size >= FILE_BYTES:
                 self._due.set()
                 self._room.clear()
@@ -206,12 +207,13 @@ class ChangeCapture:
     def _time_of_arrival(self) -> int:
         """Dates etcd's events. As on a leader, the time stands still after a small step back."""
         now = now_ms()
-        if not now < self._arrival_ms <= now + CLOCK_STEP_MS_MAX:
+        is_small_step_back = 0 < self._arrival_ms - now <= CLOCK_STEP_MS_MAX
+        if not is_small_step_back:
             self._arrival_ms = now
         return self._arrival_ms
 
     def _resume(self, found: Fingerprints) -> None:
-        if self.tail.name:
+        if self.tail.is_stored:
             self._resumer.compare(self.tail, found, self.events.stamped)
             self._resumer.remember(self.tail, found)
         self.continues = True
@@ -241,17 +243,21 @@ class ChangeCapture:
     # --- storing ----------------------------------------------------------------------------------
 
     async def _store(self) -> None:
-        loop, is_last = asyncio.get_running_loop(), False
+        loop = asyncio.get_running_loop()
+        is_last = False
         due_at = loop.time() + TICK_SECONDS / 4
         while not is_last:
             with suppress(TimeoutError):
                 async with asyncio.timeout_at(due_at):
                     await self._due.wait()
             self._due.clear()
-            due_at, is_last, reached = loop.time() + TICK_SECONDS, self._ended, self._reached
+            due_at = loop.time() + TICK_SECONDS
+            # Both may change while this round waits for the storage.
+            is_last = self._ended
+            reached = self._reached
             if not self.continues:
                 continue
-            if self.events.size or not self.tail.name:
+            if self.events.size or not self.tail.is_stored:
                 await self._store_events()
             elif reached and (is_last or reached.monotonic > self._empty_file_at):
                 await self._store_empty_file(reached)
@@ -270,11 +276,15 @@ class ChangeCapture:
         if not data:        # The first revision of a new or restored cluster has no events.
             start_ms = end_ms = self._start.time_ms
         assert self.events.closing
-        prints = Fingerprints(*self.events.closing)
+        fingerprints = Fingerprints(*self.events.closing)
+        if self._archive.keys.encrypts:
+            fingerprint = fingerprints.without_contents
+        else:
+            fingerprint = fingerprints.with_contents
+        # A new timeline also stores the revision at which its watch began.
+        first = self.tail.last + 1 if self.tail.is_stored else self.tail.last
         file = ChangeFile(
-            self.tail.timeline, self.tail.last + 1 if self.tail.name else self.tail.last,
-            self.events.last, start_ms, end_ms,
-            prints.without_contents if self._archive.keys.encrypts else prints.with_contents)
+            self.tail.timeline, first, self.events.last, start_ms, end_ms, fingerprint)
         self._heard_at = self._changed_at = time.monotonic()
         self._empty_file_at = 0.0
         self._room.set()
@@ -282,7 +292,7 @@ class ChangeCapture:
         found = await self._look_up(list(self._unknown_leases))
         await self._append(file, data, dict.fromkeys(leases, 0) | found)
         self._unknown_leases.difference_update(found)
-        self._resumer.remember(self.tail, prints)
+        self._resumer.remember(self.tail, fingerprints)
 
     async def _look_up(self, leases: list[int]) -> dict[int, int]:
         """Returns the leases' TTLs, as far as the cluster answers."""

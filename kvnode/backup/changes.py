@@ -58,6 +58,11 @@ class ChangeFile(NamedTuple):
     size: int = 0
 
     @property
+    def is_stored(self) -> bool:
+        """False for the placeholder that stands for the tail of a new timeline."""
+        return bool(self.name)
+
+    @property
     def is_empty(self) -> bool:
         return self.first > self.last
 
@@ -175,7 +180,9 @@ def last_file(storage: Storage, timeline: str, reached: int = 0) -> ChangeFile |
     reached: a revision that the timeline probably has. It shortens the listing.
     """
     tail = tail_of(_scan_both(storage, timeline, reached))
-    return last_file(storage, timeline) if reached and not tail else tail
+    if tail is None and reached:        # The timeline ends earlier, so list all of it.
+        return last_file(storage, timeline)
+    return tail
 
 
 def tail_of(files: Iterable[ChangeFile]) -> ChangeFile | None:
@@ -257,7 +264,8 @@ def write_changes(
 
 def decode_changes(archive: Archive, file: ChangeFile, stored: bytes) -> Changes:
     """Checks and unpacks the stored bytes of a small file. Errors: those of `decode_pieces`."""
-    data, leases = io.BytesIO(), {}
+    data = io.BytesIO()
+    leases = {}
     for piece in decode_pieces(archive, file, stored):
         data.write(piece.data)
         leases.update(piece.leases)
@@ -269,7 +277,8 @@ def decode_pieces(archive: Archive, file: ChangeFile, stored: bytes) -> Iterator
 
     Errors: CorruptionError, NewerFormatError, NoKeyError.
     """
-    pending, is_first = bytearray(), True
+    pending = bytearray()
+    is_first = True
     try:
         for unpacked in archive.files.unpack(file.name, stored, DATA_BYTES_MAX):
             pending += unpacked

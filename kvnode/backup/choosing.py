@@ -3,7 +3,7 @@
 Invariants:
   1. A restore gets exactly the time or revision that was asked for, or is refused.
   2. Among several timelines, only one that `replaces` all others is taken for the newest. If there
-     is none, the user must give a name. A clock may cause that question, but never answers it.
+     is none, the user must give a name. Times can make a choice doubtful, but never decide it.
 """
 
 from __future__ import annotations
@@ -86,7 +86,8 @@ def _point_in(period: Period, revision: int, time_ms: int | None = None) -> Rest
     while (time_ms is not None and len(usable) > 1 and usable[-1].revision == revision
            and usable[-1].time_ms > time_ms):
         usable.pop()
-    return RestorePoint(usable[-1], revision, period, usable[:-1])
+    *older, snapshot = usable
+    return RestorePoint(snapshot, revision, period, older)
 
 
 def choose(
@@ -101,9 +102,8 @@ def choose(
     Errors: NotArchivedError, CorruptionError, NoKeyError, the storage's.
     """
     listed = listed or archive.backups()
-    damaged = [one.name for one in listed if not one.cluster]
-    backups = [one for one in listed if one.cluster]
-    expired: set[str] = set()
+    damaged = [one.name for one in listed if one.has_damaged_manifest]
+    backups = [one for one in listed if not one.has_damaged_manifest]
     if name:
         backups = [one for one in backups if name in (one.name, one.timeline)]
         if not backups:
@@ -111,20 +111,21 @@ def choose(
                 f"there is no backup {name}; `kvnode backup list` shows the names")
         if backups[0].name == name and not revision and time_ms is None:
             return RestorePoint(backups[0], backups[0].revision)
+        timelines = [one for one in load_timelines(archive, backups) if one.snapshots]
     else:
         expired = expired_names(archive.storage)
         backups = [one for one in backups if not {one.name, one.timeline} & expired]
         if not backups:
             raise NotArchivedError(f"there is no backup in {archive.storage.place}")
-    timelines = [one for one in load_timelines(archive, backups if name else listed, expired)
-                 if one.snapshots or not name]
+        timelines = load_timelines(archive, listed, expired)
     if time_ms is not None:
         point = _at_time(timelines, time_ms)
     elif revision:
         point = _at_revision(timelines, backups, revision)
     else:
         point = _newest(timelines, [one for one in backups if not one.timeline])
-        if not point.period and damaged and max(damaged) > point.snapshot.name.rpartition("-")[0]:
+        taken_at, _, _ = point.snapshot.name.rpartition("-")    # Names sort by their time.
+        if not point.period and damaged and max(damaged) > taken_at:
             raise CorruptionError(f"backup {max(damaged)} seems to be the newest, but its manifest "
                                   f"is damaged; for an older state, give {point.snapshot.name}")
     effect = _OLDER_USERS if point.period else "It may have been newer"
@@ -202,8 +203,11 @@ def _newest(timelines: list[Timeline], plain: list[Backup]) -> RestorePoint:
         return _newest_plain(plain)
     timeline = _newest_timeline(timelines, "several timelines could be the newest")
     if plain and timeline.snapshots:
-        snapshot, latest = timeline.snapshots[-1], plain[-1]
-        highest = max(reversed(plain), key=lambda one: one.revision)
+        # A backup from outside the timeline may be newer. Its revision and its number must agree
+        # on that, or else the user has to choose.
+        snapshot = timeline.snapshots[-1]
+        latest = plain[-1]
+        highest = max(reversed(plain), key=lambda one: one.revision)    # the last among equals
         doubt = "several backups could be the newest"
         if highest.revision > timeline.last:
             is_related = (highest.cluster == snapshot.cluster

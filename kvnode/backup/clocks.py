@@ -17,6 +17,16 @@ class Clocks(NamedTuple):
     second_ms: int
     """The node's time. On etcd, and without a cluster, it is the storage's."""
 
+    @property
+    def earlier_ms(self) -> int:
+        """Measure an age up to this time. Then one fast clock can't make anything look old."""
+        return min(self.own_ms, self.second_ms)
+
+    @property
+    def later_ms(self) -> int:
+        """Date new things with this time. Then one slow clock can't make them look old."""
+        return max(self.own_ms, self.second_ms)
+
 
 def now_ms() -> int:
     return time.time_ns() // 1_000_000

@@ -36,25 +36,27 @@ class Era:
 
 def eras_of(files: list[ChangeFile]) -> list[Era]:
     """Divides files that are ordered by revision and have no hole."""
-    chain = files[:1]
+    chain = files[:1]       # the files that add revisions: no duplicates, and no later empty files
     for file in files:
         if file.last > chain[-1].last:
             chain.append(file)
     step_back_ms = max((before.end_ms - file.start_ms for before, file in pairwise(chain)
                         if file.steps_back_from(before)), default=0)
-    has_leap = step_back_ms > CLOCK_LEAP_MS
+
+    def is_leap_forward(step_ms: int) -> bool:
+        """Tells the counterpart of a leap back from a time in which the cluster was only idle."""
+        return step_back_ms > CLOCK_LEAP_MS and step_ms > step_back_ms / 2
 
     eras = [Era(chain[0].start_ms, chain[0].end_ms, chain[:1])]
     for before, file in pairwise(chain):
-        leaps_forward = has_leap and file.start_ms - before.end_ms > step_back_ms / 2
-        if file.steps_back_from(before) or leaps_forward:
+        if file.steps_back_from(before) or is_leap_forward(file.start_ms - before.end_ms):
             eras.append(Era(file.start_ms, file.end_ms, []))
         eras[-1].files.append(file)
         eras[-1].end_ms = max(eras[-1].end_ms, file.end_ms)
 
     # Empty files say for how long the last revision stayed the newest.
     idle_until_ms = max(file.end_ms for file in files if file.last == chain[-1].last)
-    if has_leap and idle_until_ms - eras[-1].end_ms > step_back_ms / 2:
+    if is_leap_forward(idle_until_ms - eras[-1].end_ms):
         eras.append(Era(idle_until_ms, idle_until_ms, chain[-1:]))
     eras[-1].end_ms = max(eras[-1].end_ms, idle_until_ms)
     return eras
@@ -66,7 +68,8 @@ def repeated_times(eras: list[Era]) -> list[tuple[int, int]]:
     for earlier, later in combinations(eras, 2):
         start_ms, end_ms = later.start_ms, earlier.end_ms
         if end_ms - start_ms > CLOCK_LEAP_MS:       # Only the times that both eras cover count.
-            start_ms, end_ms = max(start_ms, earlier.start_ms), min(end_ms, later.end_ms)
+            start_ms = max(start_ms, earlier.start_ms)
+            end_ms = min(end_ms, later.end_ms)
         if start_ms <= end_ms:
             spans.add((start_ms, end_ms))
     return sorted(spans)

@@ -62,7 +62,8 @@ def download(client: Client, file: BinaryIO, count_keys: bool) -> Backup:
     size = file.tell()
     file.seek(0)
     return Backup(
-        taken, f"{now.cluster_id:x}", revision, heads.revision_min, keys, size, heads.version)
+        taken=taken, cluster=f"{now.cluster_id:x}", revision=revision,
+        compacted=heads.revision_min, keys=keys, bytes=size, version=heads.version)
 
 
 def report(client: Client, backup: Backup) -> None:

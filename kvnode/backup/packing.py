@@ -70,9 +70,11 @@ class PackedFiles:
 
     def pack(self, stem: str, data: bytes) -> tuple[str, bytes]:
         """Returns the name and the bytes that `write` would store."""
-        stored, extension = _compress(data), ".zst"
+        stored = _compress(data)
+        extension = ".zst"
         if self.keys.encrypts:
-            stored, extension = self.keys.encrypt(stored), ".zst.age"
+            stored = self.keys.encrypt(stored)
+            extension = ".zst.age"
         return f"{stem}-{hashlib.sha256(stored).hexdigest()}{extension}", stored
 
     def write(self, stem: str, data: bytes) -> str:

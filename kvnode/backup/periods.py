@@ -72,7 +72,8 @@ class Period:
         It can be below `first`, if a wrong clock has dated the first snapshot.
         Errors: NotArchivedError unless the time occurred exactly once; those of ChangeReader.
         """
-        if not self.covers(time_ms) or any(start <= time_ms <= end for start, end in self.twice):
+        occurred_twice = any(start <= time_ms <= end for start, end in self.twice)
+        if occurred_twice or not self.covers(time_ms):
             raise NotArchivedError(f"{time_text(time_ms)} is ambiguous, because the clock was set "
                                    "back. Give a revision, or another time")
         (era,) = (era for era in self.eras if era.covers(time_ms))
@@ -128,9 +129,10 @@ class Timeline:
         if not self.snapshots:
             return ["its changes can't be restored, because it has no intact snapshot"]
         continued = {one.name for period in self.periods for one in period.snapshots}
-        return [missing_files(period) for period in self.periods if period.resumes] + [
-            f"the change files that continue backup {one.name} are missing"
-            for one in self.snapshots if one.name not in continued]
+        holes = [missing_files(period) for period in self.periods if period.resumes]
+        stranded = [f"the change files that continue backup {one.name} are missing"
+                    for one in self.snapshots if one.name not in continued]
+        return holes + stranded
 
 
 def was_bumped(old_revision: int, new_revision: int) -> bool:
@@ -157,11 +159,13 @@ def load_timelines(
 
 
 def _load(archive: Archive, name: str, backups: list[Backup]) -> Timeline:
-    snapshots, files = snapshots_of(name, backups), list_files(archive.storage, name)
-    runs, periods = runs_of(files), []
+    snapshots = snapshots_of(name, backups)
+    files = list_files(archive.storage, name)
+    runs = runs_of(files)
+    periods = []
     for run, next_run in zip_longest(runs, runs[1:]):
         if own := [one for one in snapshots if run.continues(one.revision)]:
-            periods.append(Period(archive, own, run, next_run.first if next_run else 0))
+            periods.append(Period(archive, own, run, resumes=next_run.first if next_run else 0))
     return Timeline(name, snapshots, periods, tail_of(files))
 
 

@@ -63,7 +63,7 @@ def find_expired(
     timelines: list[Timeline], current: str, keep_ms: int, now: Clocks
 ) -> list[Expired]:
     """Returns what the last `keep_ms` don't need. `current` is the caller's own timeline, or ""."""
-    cutoff_ms = min(now) - keep_ms
+    cutoff_ms = now.earlier_ms - keep_ms
     expired = []
     for timeline in timelines:
         expired += [Expired(timeline, one) for one in _before_base(timeline, cutoff_ms, now)]
@@ -80,10 +80,12 @@ def _before_base(timeline: Timeline, cutoff_ms: int, now: Clocks) -> list[Backup
     for snapshot in usable:
         if snapshot.latest_ms <= cutoff_ms:
             base = snapshot
-        elif snapshot.latest_ms <= max(now):
-            break       # It is young. So are all after it, whatever their times say.
-        # A time in the future was wrong, and says nothing.
-    return timeline.snapshots[: timeline.snapshots.index(base)] if base else []
+        elif snapshot.latest_ms <= now.later_ms:
+            break       # It is too young to be the base, and so is every snapshot after it.
+        # Otherwise a wrong clock has dated it in the future, so its age is unknown.
+    if base is None:
+        return []
+    return timeline.snapshots[: timeline.snapshots.index(base)]
 
 
 def _last_written_ms(timeline: Timeline) -> int:
@@ -103,24 +105,26 @@ def expire(archive: Archive, current: str, keep_ms: int, now: Clocks) -> Iterato
     keep_ms: 0 keeps everything.
     Errors: CorruptionError if a damaged snapshot prevents a removal; the storage's.
     """
-    storage, expired = archive.storage, []
+    storage = archive.storage
+    expired = []
     if keep_ms:
         expired = find_expired(load_timelines(archive, archive.backups()), current, keep_ms, now)
     yield from _bring_back(storage, expired)
     # An expiry from the future was dated by a wrong clock, so its day begins again.
     since_ms = {one.name: one.time_ms for one in list_expiries(storage)
-                if one.time_ms <= max(now) + GRACE_MS}
-    # Neither step may prevent the other: a full volume stops the first, and damage the second.
+                if one.time_ms <= now.later_ms + GRACE_MS}
+    # A full volume can't note new expiries. The removal must still run, because it frees space.
     failure = None
     try:
         for one in expired:
             if one.name not in since_ms:
-                storage.write(Expiry(one.name, max(now)).path, b"")
+                storage.write(Expiry(one.name, now.later_ms).path, b"")
                 yield f"{one} has expired; for one day, a longer --keep brings it back"
     except (DiskError, OSError) as error:
         failure = error
-    yield from _remove(archive, [one for one in expired if one.name in since_ms
-                                 and since_ms[one.name] + GRACE_MS <= min(now)])
+    past_grace = [one for one in expired
+                  if one.name in since_ms and since_ms[one.name] + GRACE_MS <= now.earlier_ms]
+    yield from _remove(archive, past_grace)
     if failure:
         raise failure
 
@@ -144,7 +148,7 @@ def prune(archive: Archive, keep_ms: int, now: Clocks, dry_run: bool = False) ->
 
 
 def _bring_back(storage: Storage, expired: list[Expired]) -> Iterator[str]:
-    """Removes the expiries of everything else."""
+    """Removes each noted expiry whose snapshot or timeline is not in `expired` any more."""
     names = {one.name for one in expired}
     for expiry in reversed(list_expiries(storage)):
         if expiry.name not in names:
@@ -154,12 +158,16 @@ def _bring_back(storage: Storage, expired: list[Expired]) -> Iterator[str]:
 
 def _remove(archive: Archive, expired: list[Expired]) -> Iterator[str]:
     """Removes snapshots before their changes, so that no listed period lacks a file."""
-    storage, names = archive.storage, {one.name for one in expired}
+    storage = archive.storage
+    names = {one.name for one in expired}
     replaced_by = {one.name: one.replaced_by for one in expired}
-    for timeline in {one.timeline.name: one.timeline for one in expired}.values():
-        if successor := replaced_by.get(timeline.name):
-            old, kept_revision = timeline.snapshots, timeline.last + 1
-        else:
+    timelines = {one.timeline.name: one.timeline for one in expired}
+    for timeline in timelines.values():
+        successor = replaced_by.get(timeline.name)
+        if successor:       # The whole timeline goes.
+            old = timeline.snapshots
+            kept_revision = timeline.last + 1
+        else:               # Its oldest snapshots go, up to the first one that stays.
             old = list(takewhile(lambda one: one.name in names, timeline.snapshots))
             successor = timeline.snapshots[len(old)]
             kept_revision = successor.revision

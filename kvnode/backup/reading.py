@@ -62,7 +62,8 @@ class ChangeReader:
     def verify(self, first: int, last: int) -> bool:
         """Returns False if it could check only the checksums, because there is no private key."""
         pieces = partial(decode_pieces, self._archive)      # A whole file may be very large.
-        before: Stored | None = None
+        before: ChangeFile | None = None        # the small file with the highest revision so far
+        before_data = b""
         is_readable = True
         for file, stored in self._fetch(first, last, backward=False):
             check_sum(file.name, stored)
@@ -70,12 +71,12 @@ class ChangeReader:
                 if is_encrypted(small.name) and not self._archive.keys.decrypts:
                     is_readable = False
                     continue
-                for _ in pieces(small, data):
+                for _ in pieces(small, data):       # Decoding checks the file.
                     pass
                 if before:
-                    _compare(before[0], pieces(*before), small, pieces(small, data))
-                if before is None or small.last > before[0].last:
-                    before = small, data
+                    _compare(before, pieces(before, before_data), small, pieces(small, data))
+                if before is None or small.last > before.last:
+                    before, before_data = small, data
             if file.first <= first:
                 first = max(first, file.last + 1)
         if first <= last:

@@ -25,13 +25,21 @@ class Fingerprints(NamedTuple):
     """It leaves out keys and values, so that the name of an encrypted file reveals neither."""
 
 
+class _Position(NamedTuple):
+    """The last revision that this archiver has seen both in the cluster and in a timeline."""
+
+    timeline: str
+    revision: int
+    fingerprints: Fingerprints
+
+
 class Resumer:
     """What one archiver remembers from watch to watch. It may be lost at any moment."""
 
     def __init__(self, archive: Archive) -> None:
         self._archive = archive
         self._ended: set[str] = set()
-        self._own: tuple[ChangeFile, Fingerprints] | None = None
+        self._own: _Position | None = None
 
     def find_tail(self, cluster: str, revision: int) -> ChangeFile:
         """Returns the file to continue. For a new timeline from `revision`, it has no name.
@@ -42,7 +50,7 @@ class Resumer:
         known = list_timelines(self._archive.storage)
         while known and self._tail(known[-1]) is None:      # It is just being created.
             known.pop()
-        own = [self._own[0].timeline] if self._own else []
+        own = [self._own.timeline] if self._own else []
         newest = [one for one in known if cluster_of(one) == cluster][-1:]
         for timeline in newest + own:
             is_open = cluster_of(timeline) == cluster and timeline not in self._ended
@@ -51,10 +59,11 @@ class Resumer:
         # A name is never used again, even if only its snapshots are left.
         with_snapshot = [one.timeline for one in self._archive.backups() if one.timeline]
         number = max(map(number_of, [*known, *own, *self._ended, *with_snapshot]), default=0) + 1
-        return ChangeFile(f"{number:04}-{cluster}", revision, revision, 0, 0, 0)
+        return ChangeFile(f"{number:04}-{cluster}", first=revision, last=revision, start_ms=0,
+                          end_ms=0, fingerprint=0)
 
     def _tail(self, timeline: str) -> ChangeFile | None:
-        return last_file(self._archive.storage, timeline, self._own[0].last if self._own else 0)
+        return last_file(self._archive.storage, timeline, self._own.revision if self._own else 0)
 
     def compare(self, tail: ChangeFile, found: Fingerprints, has_stamps: bool) -> None:
         """Checks the cluster's events of the revision `tail.last`. Errors: StoreReplacedError."""
@@ -68,14 +77,11 @@ class Resumer:
                                      f"can't compare etcd's revision {tail.last}")
 
     def _has_written(self, tail: ChangeFile, found: Fingerprints) -> bool:
-        if self._own is None:
-            return False
-        own, fingerprints = self._own
-        return (own.timeline, own.last, fingerprints) == (tail.timeline, tail.last, found)
+        return self._own == _Position(tail.timeline, tail.last, found)
 
     def remember(self, tail: ChangeFile, fingerprints: Fingerprints) -> None:
         """Notes that the cluster has the last revision of this file."""
-        self._own = tail, fingerprints
+        self._own = _Position(tail.timeline, tail.last, fingerprints)
 
     def end(self, timeline: str) -> None:
         """Notes that the cluster does not continue a timeline."""

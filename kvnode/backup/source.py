@@ -67,7 +67,7 @@ class ArchiveSource(archives.RecordedPast):
         else:
             point = choose(self._archive, self._timeline, time_ms=to_ms(first))
         if last and not (point.period and last <= point.period.last):
-            period_with(self._periods, last)
+            period_with(self._periods, last)    # raises a better error if `last` is not there
             raise NotArchivedError(f"the archive has a gap between the revisions {point.revision} "
                                    f"and {last}, so it can't tell what they changed")
         excerpt = _Excerpt(self._archive, point, prefix, last or point.revision, self._progress)
@@ -83,11 +83,11 @@ class ArchiveSource(archives.RecordedPast):
 
     def gaps(self, since: Point, until: Point) -> list[Gap]:
         found = []
-        for after, before in pairwise([None, *self._periods, None]):
-            starts_later = since and before and _is_after_start(since, before)
-            ends_earlier = until and after and _is_before_end(until, after)
-            if not starts_later and not ends_earlier:
-                found.append(_gap_between(after, before))
+        for earlier, later in pairwise([None, *self._periods, None]):
+            starts_after_gap = since and later and _is_after_start(since, later)
+            ends_before_gap = until and earlier and _is_before_end(until, earlier)
+            if not starts_after_gap and not ends_before_gap:
+                found.append(_gap_between(earlier, later))
         return found
 
 
@@ -99,16 +99,20 @@ def _is_before_end(point: Point, period: Period) -> bool:
     return point <= period.last if isinstance(point, int) else to_ms(point) <= period.end_ms
 
 
-def _gap_between(after: Period | None, before: Period | None) -> Gap:
-    ends = after and f"revision {after.last}, {time_text(after.end_ms)}"
-    begins = before and f"revision {before.first}, {time_text(before.start_ms)}"
-    if after and before:
-        text = (f"the archive has a gap, so changes may be missing: timeline {after.timeline} ends "
-                f"at {ends}, and timeline {before.timeline} continues after {begins}")
+def _gap_between(earlier: Period | None, later: Period | None) -> Gap:
+    """Describes what the archive lacks between two periods, before the first or after the last."""
+    ends = f"revision {earlier.last}, {time_text(earlier.end_ms)}" if earlier else ""
+    begins = f"revision {later.first}, {time_text(later.start_ms)}" if later else ""
+    if earlier and later:
+        text = (f"the archive has a gap, so changes may be missing: timeline {earlier.timeline} "
+                f"ends at {ends}, and timeline {later.timeline} continues after {begins}")
+    elif earlier:
+        text = f"the archive ends at {ends}"
     else:
-        text = f"the archive ends at {ends}" if ends else f"the archive begins after {begins}"
-    return Gap(from_ms(after.end_ms) if after else None,
-               from_ms(before.start_ms) if before else None, text, bool(after and before))
+        text = f"the archive begins after {begins}"
+    start = from_ms(earlier.end_ms) if earlier else None
+    end = from_ms(later.start_ms) if later else None
+    return Gap(start, end, text, is_hole=bool(earlier and later))
 
 
 def _bounds(period: Period, since: Point, until: Point) -> tuple[int, int]:
@@ -132,7 +136,8 @@ def _replay(
 ) -> Iterator[list[Event]]:
     """Yields the changes of a key or a prefix. A part is a period, a first and a last revision."""
     parts = [(period, first, last) for period, first, last in parts if first <= last]
-    done, total = 0, sum(last + 1 - first for _, first, last in parts)
+    done = 0
+    total = sum(last + 1 - first for _, first, last in parts)
     prefix = b"" if key == range_end == _NO_END else key
     for period, first, last in parts:
         read = period.reader.read_backward if backward else period.reader.read
@@ -166,7 +171,9 @@ class _Excerpt(archives.Excerpt):
         self, archive: Archive, point: RestorePoint, prefix: bytes, last: int, progress: Progress
     ) -> None:
         self.revision = first = point.revision
-        self._period, self._last, self._progress = point.period, last, progress
+        self._period = point.period
+        self._last = last
+        self._progress = progress
         self._lock = threading.Lock()
         self._table = sqlite3.connect("", check_same_thread=False)
         weakref.finalize(self, self._table.close)
