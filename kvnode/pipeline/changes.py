@@ -31,7 +31,9 @@ class Change(msgspec.Struct, array_like=True, frozen=True, gc=False):
     @property
     def action(self) -> Action:
         """What happens to the key."""
-        return "deleted" if self.value is None else "added" if self.previous is None else "changed"
+        if self.value is None:
+            return "deleted"
+        return "added" if self.previous is None else "changed"
 
     def __repr__(self) -> str:
         return f"<Change: {printable(self.key)} {self.action}>"     # values stay out of logs

@@ -136,7 +136,7 @@ class Collector:
 
     def add(self, name: bytes, value: bytes, line: int = 0, column: int = 0) -> None:
         """Adds a record by its name below the prefix."""
-        self.add_key(name and key_below(self.prefix, name), value, line, column)
+        self.add_key(key_below(self.prefix, name) if name else b"", value, line, column)
 
     def add_key(self, key: bytes, value: bytes, line: int = 0, column: int = 0) -> None:
         """Adds a record by its whole key."""
@@ -154,7 +154,7 @@ class Collector:
 
     def mark_empty(self, name: bytes) -> None:
         """Notes that the file is empty. `name` is where its keys would be, or b"" if anywhere."""
-        key = name and key_below(self.prefix, name)
+        key = key_below(self.prefix, name) if name else b""
         self.contents.empty_files[self.file_names[self.file]] = key
 
     def reject(self, line: int, reason: str, text: bytes = b"") -> None:

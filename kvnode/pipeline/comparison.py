@@ -44,7 +44,8 @@ class Target:
 
 def existence_guards(changes: list[Change]) -> list[RangeGuard]:
     """Without a guard, a Publish would put a key that someone has deleted meanwhile."""
-    return [RangeGuard(change.key, b"", 1) for change in changes if change.action == "changed"]
+    return [RangeGuard(change.key, b"", key_count=1) for change in changes
+            if change.action == "changed"]
 
 
 def _sections(records: Spool[Record], target: Target, reader: StoreReader) -> Iterator[_Section]:
@@ -109,12 +110,14 @@ class Comparison:
 
         The comparison itself keeps only the changes, because most imports need no more.
         """
-        target, reader = self._target, StoreReader(self._store, self.revision, stamps=True)
+        target = self._target
+        reader = StoreReader(self._store, self.revision, stamps=True)
         for records, pages in _reading_ahead(_sections(self._records, target, reader)):
             in_source = {record.key for record in records}
             for stored in chain.from_iterable(pages):
-                if stored.key in in_source or (
-                        target.prune and not stored.lease and stored.key not in target.exclusions):
+                is_prunable = (
+                    target.prune and not stored.lease and stored.key not in target.exclusions)
+                if stored.key in in_source or is_prunable:
                     yield stored
 
     def warnings(self) -> list[str]:
@@ -123,8 +126,11 @@ class Comparison:
                 for text, (key, more) in self._warned.items()]
 
     def _warn(self, key: bytes, text: str) -> None:
-        first, more = self._warned.get(text, (key, -1))
-        self._warned[text] = first, more + 1
+        if text in self._warned:
+            first, more = self._warned[text]
+            self._warned[text] = first, more + 1
+        else:
+            self._warned[text] = key, 0
 
     def _compare(self, records: list[Record], pages: Iterator[list[KeyValue]]) -> None:
         """Compares records with the stored keys of their range. Both are sorted."""
@@ -134,19 +140,21 @@ class Comparison:
         record = next(remaining, None)
         for page in pages:
             changes = []
-            covered, foreign = [], set()    # the keys that a guard of this page's range covers
+            covered = []        # the keys that a guard of this page's range covers
+            foreign = set()     # the keys that stay, although they are not in the source
             for stored in page:
                 key = stored.key
                 while record is not None and record.key < key:
                     changes.append(Change(record.key, record.value))
                     record = next(remaining, None)
-                if not (protected := stored.lease or key in exclusions):
+                protected = stored.lease or key in exclusions       # prune never deletes these
+                if not protected:
                     covered.append(key)
                 if record is not None and record.key == key:
                     if (record.value != stored.value or stored.lease) and not target.skip_existing:
                         changes.append(Change(key, record.value, stored.value, stored.mod_revision))
                     if protected:
-                        self.guards.append(RangeGuard(key, b"", 1))
+                        self.guards.append(RangeGuard(key, b"", key_count=1))
                     if stored.lease:
                         self._warn(key, _STAYS_LEASED if target.skip_existing else _LOSES_LEASE)
                     record = next(remaining, None)

@@ -16,18 +16,21 @@ _FEW_KEYS = 10
 
 def parse_limit(max_deletes: int | str) -> int | Fraction:
     """Returns a number of keys, or a share of them. Errors: ValueError."""
-    match = re.fullmatch(r"([0-9]+)|([0-9]+(?:\.[0-9]+)?)%", str(max_deletes))
-    if match and match[1]:
-        return int(match[1])
-    if match and (share := Fraction(match[2]) / 100) <= 1:
-        return share
+    text = str(max_deletes)
+    if re.fullmatch(r"[0-9]+", text):
+        return int(text)
+    if re.fullmatch(r"[0-9]+(\.[0-9]+)?%", text):
+        share = Fraction(text.removesuffix("%")) / 100
+        if share <= 1:
+            return share
     raise ValueError("the limit of deletions must be a number of keys, or a share such as 25%")
 
 
 def check_limit(deleted: int, existing: int, max_deletes: int | str) -> None:
     """Raises PipelineError if deleting so many of the existing keys exceeds the limit."""
     limit = parse_limit(max_deletes)
-    if deleted > (limit if isinstance(limit, int) else limit * existing):
+    allowed = limit if isinstance(limit, int) else limit * existing
+    if deleted > allowed:
         raise _refusal(deleted, existing, f"--max-deletes is {max_deletes}")
 
 
@@ -43,8 +46,19 @@ def check_prune(
         return
     if deleted and source.piped:
         raise _refusal(deleted, existing, "a pipe that breaks looks like a shorter source")
-    if deleted > (limit := max(existing // 5, min(_FEW_KEYS, existing // 2))):
+    limit = _default_limit(existing)
+    if deleted > limit:
         raise _refusal(deleted, existing, f"the default limit for so many keys is {limit:,}")
+
+
+def _default_limit(existing: int) -> int:
+    """Returns a fifth of the keys. That would be too strict for a small prefix, which gets more.
+
+        existing keys    1    6    20    50    100    1,000
+        limit            0    3    10    10     20      200
+    """
+    for_small_prefix = min(_FEW_KEYS, existing // 2)
+    return max(existing // 5, for_small_prefix)
 
 
 def _refusal(deleted: int, existing: int, reason: str) -> PipelineError:

@@ -96,7 +96,7 @@ def usage(
     compacted = 0
     for _ in range(_ATTEMPTS):
         try:
-            return measure(_stored_records, 0)
+            return measure(_stored_records, compacted=0)
         except CompactedError as error:
             compacted = error.revision
         with suppress(CompactedError):
@@ -156,12 +156,13 @@ def _live_records(
     """Yields the live keys. No compaction can interrupt it."""
     reader = StoreReader(client)
     for page in _keys(reader, prefix, progress):
-        reader.revision = 0
+        reader.revision = 0     # the next page is read at the newest revision
         yield page
 
 
 def _keys(reader: StoreReader, prefix: bytes, progress: Progress) -> Iterator[list[KeyValue]]:
-    done, total = 0, reader.client.range(prefix, prefix=True, count_only=True).count
+    done = 0
+    total = reader.client.range(prefix, prefix=True, count_only=True).count
     for page in reader.pages(*prefix_range(prefix)):
         done += len(page)
         progress("reading keys", done, max(done, total))
@@ -196,9 +197,13 @@ class _Sorter:
             if not key.startswith(prefix):
                 continue
             writes = 1 if record.mod_revision > compacted else 0
-            size = (Size(key, 1, len(key) + len(record.value), 0, writes) if record.version
-                    else Size(key, 0, 0, len(key), writes))
-            if (known := run.setdefault(key, size)) is size:
+            if record.version:
+                size = Size(key, keys=1, live_bytes=len(key) + len(record.value), writes=writes)
+            else:       # a deletion
+                size = Size(key, history_bytes=len(key), writes=writes)
+            known = run.get(key)
+            if known is None:
+                run[key] = size
                 self._run_bytes += len(key) + _SIZE_OVERHEAD_BYTES
             else:
                 _append(known, size)
@@ -242,7 +247,8 @@ class _Folders:
             while not key.startswith(folder.key):
                 folder = self._close()
             while len(path) <= depth and (match := _next_folder(key, len(folder.key))):
-                path.append(folder := Size(key[: match.end()]))
+                folder = Size(key[: match.end()])
+                path.append(folder)
             _include(folder, size)
         if self._limit is not None:
             self._sort()

@@ -26,11 +26,12 @@ def check_empty_files(source: Contents, comparison: Comparison) -> None:
             if folder:
                 deleted[paths[folder]] += 1
     if deleted:
-        raise PipelineError("\n".join([
-            "an empty file would prune its keys; check the command that writes the file, or delete "
-            "the file to confirm that its keys should go",
-            *(f"{place(path, 0)}: it is empty, but has {count:,} key{'s' * (count > 1)} in the "
-              "store" for path, count in deleted.items())]))
+        lines = ["an empty file would prune its keys; check the command that writes the file, or "
+                 "delete the file to confirm that its keys should go"]
+        for path, count in deleted.items():
+            noun = "keys" if count > 1 else "key"
+            lines.append(f"{place(path, 0)}: it is empty, but has {count:,} {noun} in the store")
+        raise PipelineError("\n".join(lines))
 
 
 def empty_file_warnings(source: Contents, comparison: Comparison) -> list[str]:

@@ -125,7 +125,8 @@ def _check_tree(
     faults: list[str] = []
     shorter: list[bytes] = []       # the earlier keys that the current key starts with
     for record in records:
-        key, name = record.key, record.key.removeprefix(prefix)
+        key = record.key
+        name = key.removeprefix(prefix)
         shorter = [other for other in shorter if key.startswith(other)]
         if parents := [other for other in shorter if key.startswith(other + b"/")]:
             fault = f"{printable(parents[0])} has a value, so it cannot also be a folder"
@@ -148,7 +149,8 @@ def _check_tree(
 
 def _text_fault(name: bytes, value: bytes) -> str:
     try:
-        name.decode(), value.decode()
+        name.decode()
+        value.decode()
     except UnicodeDecodeError:
         return "the key or its value is not UTF-8"
     return ""
@@ -168,7 +170,8 @@ def _write_folder(records: Iterable[Record], prefix: bytes, folder: PathName) ->
     """Builds the folder under a name that imports skip, and then moves it into place."""
     with locate(folder) as target, ExitStack() as stack:
         if target.status():     # it must stay: it may be a mount point or the current folder
-            parent, top = stack.enter_context(closing_fd(target.open(os.O_DIRECTORY))), "."
+            parent = stack.enter_context(closing_fd(target.open(os.O_DIRECTORY)))
+            top = "."
         else:
             parent, top = target.folder, target.name
         work = stack.enter_context(work_folder(parent, f"..{os.urandom(8).hex()}"))

@@ -75,12 +75,14 @@ class Files:
 
 def read_files(files: Files, out: Collector) -> None:
     """Passes all records of the files to `out`."""
-    finder = Finder(files.paths, files.format == "files", files.allow_links, out)
+    finder = Finder(files.paths, takes_all=files.format == "files", any_links=files.allow_links,
+                    out=out)
     folders = {path: path if os.path.isdir(path) else os.path.dirname(path)
                for path in finder.paths if path != _STDIN}
     shape, ignored = files.shape, {}
     for folder in dict.fromkeys(folders.values()):
-        path, options = os.path.join(folder, OPTIONS_FILE), Shape()
+        path = os.path.join(folder, OPTIONS_FILE)
+        options = Shape()
         try:
             if os.path.lexists(path) and finder.may_name(path):
                 options = _read_options(path)
@@ -98,7 +100,8 @@ def read_files(files: Files, out: Collector) -> None:
             for found in finder.files_in(path, ignoring(ignored[path])):
                 reader.read_file(found, os.path.relpath(found, path).replace(os.sep, "/"))
         else:
-            out.contents.piped |= not os.path.isfile(path)
+            if not os.path.isfile(path):
+                out.contents.piped = True
             reader.read_file(path, os.path.basename(path) if files.format == "files" else "")
         out.contents.paths.append(os.path.realpath(path))
     if out.override and files.format != "files":
@@ -186,8 +189,9 @@ class _FileReader:
         if len(parts) < 2 or numbers == "all":
             return parts
         if numbers is None:
+            first_line, second_line = (line for line, _ in parts[:2])
             raise tree.DocumentError(
-                parts[1][0], f"another document follows the one in line {parts[0][0]}; choose "
+                second_line, f"another document follows the one in line {first_line}; choose "
                 "with --documents, such as --documents 1, or use --format files")
         if max(numbers) > len(parts):
             raise tree.DocumentError(
@@ -204,13 +208,15 @@ class _FileReader:
         elif self._shape.json_depth == 0 and not names:
             out.reject(root.line, "--json-depth 0 needs a folder, whose file names are the keys")
         else:
-            out.add_layer(layer := tree.below(names, root))
+            layer = tree.below(names, root)
+            out.add_layer(layer)
             if not out.override:    # otherwise later layers may still change it
                 flatten(layer, self._shape, out)
 
     def _check_whole_file(self, data: bytes, path: str, name: str) -> None:
         """Parses a file by its extension, only to find its faults and to show it to a schema."""
-        format, scratch = detection.by_name(path), Collector(b"")
+        format = detection.by_name(path)
+        scratch = Collector(b"")
         scratch.begin(path)
         scratch.file_names, scratch.file = self._out.file_names, self._out.file
         with scratch.parsing(data):

@@ -86,7 +86,8 @@ class Finder:
                                  "--format files stores each file as one value")
         elif left_out:
             names = ", ".join(place(path, 0) for path in left_out[:3])
-            names += ", ..." if len(left_out) > 3 else ""
+            if len(left_out) > 3:
+                names += ", ..."
             self._out.contents.warnings.append(
                 f"{len(left_out)} left out (hidden, or unknown extension): {names}")
         return paths
@@ -96,7 +97,8 @@ class Finder:
         left_out: list[str],
     ) -> Iterator[str]:
         """Yields the files to read, and adds the others to `left_out`."""
-        out, real_path = self._out, os.path.realpath(folder)
+        out = self._out
+        real_path = os.path.realpath(folder)
         if real_path in parents:
             out.unreadable(folder, "this link makes a loop; remove it")
             return
@@ -112,13 +114,17 @@ class Finder:
         for name in names:
             path = os.path.join(folder, name)
             is_folder = os.path.isdir(path)
-            if is_bookkeeping(name) or ignores(below + name + "/" * is_folder):
+            relative = f"{below}{name}/" if is_folder else below + name
+            if is_bookkeeping(name) or ignores(relative):
                 continue
             # A folder named .env is usually a Python environment.
             hidden = name.startswith(".") and (name != ".env" or is_folder)
+            if hidden and not self._takes_all:
+                left_out.append(path)
+                continue
             with reporting(path, out):
-                mode = 0 if hidden and not self._takes_all else os.stat(path).st_mode
-                if not mode or not (is_folder or self._takes_all or detection.by_name(name)):
+                mode = os.stat(path).st_mode
+                if not (is_folder or self._takes_all or detection.by_name(name)):
                     left_out.append(path)
                 elif not self._may_visit(path, os.path.join(real_path, name)):
                     continue

@@ -2,10 +2,8 @@
 
 from __future__ import annotations
 
-import operator
 import re
 from collections.abc import Iterable, Sequence
-from itertools import takewhile
 
 from kvnode.client.messages import Data, as_bytes
 from kvnode.pipeline.errors import OptionError, one_line
@@ -75,4 +73,7 @@ def _spellings(pattern: bytes) -> list[bytes]:
 
 def common_length(first: Sequence[object], second: Sequence[object]) -> int:
     """Returns the length of the longest start that both sequences share."""
-    return sum(takewhile(bool, map(operator.eq, first, second)))
+    for index, (one, other) in enumerate(zip(first, second, strict=False)):
+        if one != other:
+            return index
+    return min(len(first), len(second))

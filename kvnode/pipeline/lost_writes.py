@@ -32,7 +32,7 @@ def find_write(client: Client, changes: list[Change], compared_at: int) -> int:
                     return revision
         return 0
     except (CompactedError, PipelineError):
-        stored = read(0)
+        stored = read(revision=0)       # the current state
     # Without the history, only the keys that nobody has changed since can tell.
     if any(change.mod_revision for change in _untouched(stored, changes)):
         return 0
@@ -44,11 +44,13 @@ def find_write(client: Client, changes: list[Change], compared_at: int) -> int:
 
 def _has_changes(stored: _Stored, changes: list[Change], revision: int) -> bool:
     """Returns whether `revision` put all the new values, and the keys to delete are gone."""
-    return {key: (one.value, one.mod_revision) for key, one in stored.items()} == {
-        change.key: (change.value, revision) for change in changes if change.value is not None}
+    found = {key: (one.value, one.mod_revision) for key, one in stored.items()}
+    expected = {change.key: (change.value, revision) for change in changes
+                if change.value is not None}
+    return found == expected
 
 
 def _untouched(stored: _Stored, changes: list[Change]) -> list[Change]:
     """Returns the changes whose keys are as they were compared."""
-    return [change for change in changes if change.mod_revision == (
-        stored[change.key].mod_revision if change.key in stored else 0)]
+    revisions = {key: one.mod_revision for key, one in stored.items()}
+    return [change for change in changes if change.mod_revision == revisions.get(change.key, 0)]

@@ -60,7 +60,8 @@ def read_plan(path: PathName) -> tuple[Contents, Target, Review]:
     """Returns what `write_plan` was given. Errors: PipelineError, OSError."""
     damaged = PipelineError(f"{path} is not a plan, or it is damaged; `kvnode diff --save FILE` "
                             "makes one")
-    contents, keys = Contents(), Spool(list[ReviewedKey])
+    contents = Contents()
+    keys = Spool(list[ReviewedKey])
     try:
         with GzipFile(path) as file:
             first_line = re.fullmatch(rb"kvnode plan ([0-9]{1,9})\n", file.readline())

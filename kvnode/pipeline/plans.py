@@ -103,7 +103,7 @@ def load_plan(client: Client, path: PathName, *, progress: Progress = no_progres
     Errors: PipelineError if the file is not a whole plan, OSError, and the client's errors.
     """
     contents, target, review = read_plan(path)
-    return Plan(client, contents, target, 0, progress, review=review)
+    return Plan(client, contents, target, revision=0, progress=progress, review=review)
 
 
 def plan_rollback(
@@ -169,7 +169,7 @@ def plan_revert(
             raise PipelineError(
                 "the digest differs, so this undo was made for another cluster or another change; "
                 "check --endpoints and the context. `kvnode history` shows what happened here")
-    return Plan(client, steps, target, 0, progress, Reversal)
+    return Plan(client, steps, target, revision=0, progress=progress, comparing=Reversal)
 
 
 class Plan:
@@ -280,7 +280,8 @@ class Plan:
 
         atomic: all changes become visible at one revision. False allows any size.
         max_deletes: the most keys to delete: a number, or a share such as "25%". By default a prune
-            may delete a fifth of the keys, or up to 10 if half of them stay. From a pipe, none.
+            may delete half of up to 20 keys, 10 of up to 50 keys, and a fifth of more keys. If the
+            source is a pipe, the default is 0.
         allow_empty_source: let a source without any key prune the whole prefix.
         if_revision: write only if the compared keys are as they were at this revision. Pass
             `plan.revision` to write exactly the changes of this plan, or none. The revision must
@@ -298,7 +299,8 @@ class Plan:
         if max_rate is not None and (atomic or max_rate <= 0):
             raise OptionError("--max-rate must be more than 0. It needs --no-atomic, because an "
                               "atomic import is a single write")
-        comparison, earlier = self._comparison, Summary()
+        comparison = self._comparison
+        earlier = Summary()     # what the attempts before the current one have written
         writer = Writer(self._client, self._target.exclusions, self._progress, message)
 
         def finish() -> Result:
@@ -309,7 +311,8 @@ class Plan:
         try:
             for retry in range(RETRIES_MAX + 1):
                 if retry:
-                    comparison, earlier = self._compare(), replace(writer.written)
+                    comparison = self._compare()
+                    earlier = replace(writer.written)       # a copy
                 comparison = self._reviewed(comparison, atomic)
                 self._check(comparison, atomic, max_deletes, allow_empty_source, if_revision,
                             earlier.deleted)
@@ -336,7 +339,8 @@ class Plan:
 
     def _stamps(self, keys: list[bytes]) -> dict[int, Stamp | None]:
         """Returns the stamps of the sorted keys, by revision."""
-        if self._is_past or not isinstance(client := self._client, Client):
+        client = self._client
+        if self._is_past or not isinstance(client, Client):
             return {}
 
         def read(revision: int = 0) -> dict[int, Stamp | None]:
@@ -398,6 +402,7 @@ def _outcome(result: Result, planned: int) -> str:
     """Says what a failed `apply` has written."""
     parts = [f"{result.total:,} of {planned:,} changes were written"] if result.total else []
     if result.unknown:
-        parts.append(f"{result.unknown:,} change{'s' * (result.unknown > 1)} may or may not have "
-                     "been written, and may still be")
+        noun = "changes" if result.unknown > 1 else "change"
+        parts.append(f"{result.unknown:,} {noun} may or may not have been written, and may still "
+                     "be")
     return "; ".join(parts)

@@ -73,7 +73,8 @@ def read_steps(
               else past)
     for revision in (last, before_first):      # reports a future or a compacted revision
         StoreReader(client, revision, keys_only=True).find([target.prefix or b"\0"])
-    wanted, digest = set(chain(*ranges)), Digest()
+    wanted = set(chain(*ranges))
+    digest = Digest()
     collector = _StepCollector(target.prefix, progress)
     collector.begin("<history>")
     for revision, group in groupby(_events(client, target.prefix, first, last), _revision_of):
@@ -97,7 +98,7 @@ def read_steps(
 
 
 def _ranges(revisions: Revisions) -> list[range]:
-    """Returns at least one range. None is empty."""
+    """Returns one or more ranges, each with at least one revision."""
     ranges = []
     is_many = isinstance(revisions, Iterable) and not isinstance(revisions, range | str | bytes)
     given: Any = revisions if is_many else [revisions]
@@ -105,7 +106,8 @@ def _ranges(revisions: Revisions) -> list[range]:
         if not isinstance(one, range):
             check_revision("a revision", one)
             one = range(one, one + 1)
-        ranges += [one] if one else []
+        if one:
+            ranges.append(one)
     if not ranges:
         raise OptionError("a revert needs a revision; `kvnode history` lists them")
     return ranges
@@ -149,16 +151,21 @@ class Reversal(Comparison):
         found = {stored.key: stored for page in pages for stored in page if stored.key in keys}
         changes = []
         for record in records:
-            key, step, stored = record.key, _decode_step(record.value), found.get(record.key)
-            wanted, written_at = step.before, stored.mod_revision if stored else 0
-            if wanted and wanted[1] and self._has_ended(wanted[1]):
-                self._warn(key, _LEASE_ENDED)
-                wanted = None
+            key = record.key
+            step = _decode_step(record.value)
+            stored = found.get(key)
+            wanted = step.before
+            if wanted is not None:
+                _, old_lease = wanted
+                if old_lease and self._has_ended(old_lease):
+                    self._warn(key, _LEASE_ENDED)
+                    wanted = None
             if _state(stored) == wanted:
                 continue
             if _state(stored) == step.after and not step.disturbed:
                 value, lease = wanted or (None, 0)
                 previous = stored.value if stored else None
+                written_at = stored.mod_revision if stored else 0
                 changes.append(Change(key, value, previous, written_at, lease))
             elif step.disturbed:
                 self._conflicts.add(key, stored, "changed between the revisions")

@@ -24,8 +24,8 @@ from kvnode.pipeline.errors import ConflictError
 from kvnode.pipeline.keys import printable
 from kvnode.pipeline.spool import Spool, key_of
 
-A = TypeVar("A")
-B = TypeVar("B")
+_Left = TypeVar("_Left")
+_Right = TypeVar("_Right")
 
 _ABSENT = b""
 
@@ -66,18 +66,22 @@ class Review:
         if current.revision < self.revision:
             raise _other_cluster(f"that was at revision {self.revision}, and this one is only at "
                                  f"{current.revision}")
-        conflicts, has_result = Conflicts(), True
+        conflicts = Conflicts()
+        all_as_planned = True
         for key, found, stored in _join(self.keys, current.stored_keys()):
-            reviewed, version = found or ReviewedKey(key), _version(stored)
-            has_result &= version.state == reviewed.planned
+            reviewed = found or ReviewedKey(key)
+            version = _version(stored)
+            is_as_planned = version.state == reviewed.planned
+            if not is_as_planned:
+                all_as_planned = False
             if version == reviewed.seen:
                 continue
             if stored and stored.mod_revision <= self.revision:
                 raise _other_cluster(f"the key {printable(key)} has another history here")
-            is_planned_change = version.state == reviewed.planned != reviewed.seen.state
+            is_planned_change = is_as_planned and reviewed.planned != reviewed.seen.state
             if atomic or not is_planned_change:
                 conflicts.add(key, stored)
-        if conflicts.count and not has_result:
+        if conflicts.count and not all_as_planned:
             raise conflicts.error(f"these keys have changed since the plan was made at revision "
                                   f"{self.revision}; make a new plan, and review it")
 
@@ -90,7 +94,8 @@ def review_of(comparison: Comparison) -> Review:
             planned = _state(change.value, change.lease) if change else seen.state
             yield ReviewedKey(key, seen, planned)
 
-    keys, remaining = Spool(list[ReviewedKey]), reviewed_keys()
+    keys = Spool(list[ReviewedKey])
+    remaining = reviewed_keys()
     while page := [*islice(remaining, PAGE_KEYS_MAX)]:
         keys.extend(page)
     return Review(comparison.cluster_id, comparison.revision, keys)
@@ -112,7 +117,9 @@ def _state(value: bytes | None, lease: int) -> bytes:
     return _ABSENT if value is None else blake2b(b"%d %b" % (lease, value), digest_size=16).digest()
 
 
-def _join(lefts: Iterable[A], rights: Iterable[B]) -> Iterator[tuple[bytes, A | None, B | None]]:
+def _join(
+    lefts: Iterable[_Left], rights: Iterable[_Right]
+) -> Iterator[tuple[bytes, _Left | None, _Right | None]]:
     """Yields each key of two sorted lists, with its item in either list or None."""
     remaining = iter(rights)
     right = next(remaining, None)

@@ -180,7 +180,7 @@ def _select(prefix: Data, key: Data, exclude: Data | Iterable[Data]) -> tuple[_S
     if key and prefix:
         raise OptionError("give either a prefix or a key, not both")
     prefix = as_folder(prefix)
-    return key_range(as_bytes(key) or prefix, b"", not key), Exclusions(prefix, exclude)
+    return key_range(as_bytes(key) or prefix, b"", prefix=not key), Exclusions(prefix, exclude)
 
 
 def _check_period(since: When, until: When) -> tuple[Point, Point]:
@@ -213,12 +213,13 @@ def _read_backward(
     A store replays only forwards. So this replays windows of revisions, each older and larger than
     the one before. Without a limit, there is one window.
     """
-    end = client.range(span[0], count_only=True).revision
+    key, _ = span
+    end = client.range(key, count_only=True).revision
     end = min(end, last or end)
     size, compacted = found.limit or end, 0
     while first <= end and not found.is_full:
         start = max(first, end - size + 1)
-        if start > first and _is_compacted(client, span[0], first):
+        if start > first and _is_compacted(client, key, first):
             start = first       # that replay fails at once, and tells the compact revision
         try:
             found.add_older(_replay(client, span, start, end, progress))
@@ -260,10 +261,14 @@ def _revisions(replay: Iterable[list[Event]], exclusions: Exclusions) -> Iterato
             yield _summarize(number, list(group))
 
 
+def _action_of(event: Event) -> Action:
+    if event.type == "DELETE":
+        return "deleted"
+    return "added" if event.kv.version == 1 else "changed"
+
+
 def _summarize(revision: int, events: list[Event]) -> Revision:
-    actions: list[Action] = [
-        "deleted" if event.type == "DELETE" else "added" if event.kv.version == 1 else "changed"
-        for event in events]
+    actions = [_action_of(event) for event in events]
     keys = [event.kv.key for event in events[:FIRST_KEYS_MAX]]
     return Revision(
         revision=revision, stamp=events[0].kv.stamp, added=actions.count("added"),

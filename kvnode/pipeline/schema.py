@@ -116,7 +116,7 @@ def _whole_tree(out: Collector) -> Map:
 
 def _problem(error: Any, root: Map, out: Collector) -> Problem:
     names = [*map(str, error.absolute_path)]
-    entry = Entry("", 0, 0 if names else 1, 0, root)
+    entry = Entry("", file=0, line=0 if names else 1, column=0, value=root)
     for name in names:
         entry = entry.value.entries[name]
     if error.validator == "additionalProperties" and isinstance(entry.value, Map):

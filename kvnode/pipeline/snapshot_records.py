@@ -22,11 +22,12 @@ def read_records(source: Source, progress: Callable[[int, int], None]) -> Iterat
     count = size = page_end = 0
     for revision, data, _ in source.file.walk(b"key"):
         try:
-            page.append(record := KeyValue.decode(data))
+            record = KeyValue.decode(data)
         except DecodeError:
             raise CorruptionError("a record is malformed", str(source.path)) from None
         if not record.version:      # a deletion holds only its key
             record.mod_revision = int.from_bytes(revision[:8])
+        page.append(record)
         size += len(data) + _RECORD_OVERHEAD_BYTES
         if size > page_end:
             count += len(page)

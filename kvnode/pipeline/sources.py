@@ -103,9 +103,10 @@ def read_store(store: Store, exclusions: Exclusions, out: Collector) -> None:
         for stored in page:
             # Without a prefix to remove, the key /a goes to /new/a, and not to /new//a.
             name = stored.key.removeprefix(prefix or out.prefix[-1:])
+            key = out.prefix + name
             if stored.lease:
                 out.contents.leased += 1
-            elif not (key := out.prefix + name) or key not in exclusions:
+            elif not key or key not in exclusions:      # `add_key` reports an empty key
                 out.add_key(key, stored.value)
     out.contents.revision = reader.revision
 

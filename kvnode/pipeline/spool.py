@@ -37,7 +37,8 @@ class Spool(Generic[T]):
 
     def extend(self, items: list[T]) -> slice:
         """Appends items, and returns which pages hold them."""
-        first, start = len(self._pages), 0
+        first = len(self._pages)
+        start = 0
         while rest := len(items) - start:
             # A short rest joins the last page, because each page later costs a request.
             size = rest if rest < 1.5 * self._page_items else self._page_items

@@ -86,12 +86,13 @@ class Writer:
             self._finished = True
             revisions = sorted(self._revisions)
             first, last = min(self._outer_keys, default=b""), max(self._outer_keys, default=b"")
-            start = first[:common_length(first, last)]
+            common = first[:common_length(first, last)]
+            common_folder = common[: common.rfind(b"/") + 1]
             return Result(
                 **vars(deepcopy(self.written)), unchanged=unchanged, unknown=self._unknown,
                 revisions=revisions, revision=revisions[-1] if revisions else comparison.revision,
                 previous_revision=revisions[0] - 1 if revisions else comparison.revision,
-                prefix=prefix or start[: start.rfind(b"/") + 1],
+                prefix=prefix or common_folder,
                 digest=self._digest.text(comparison.cluster_id),
                 message_lost=bool(self._message and revisions and not self._can_publish))
 
@@ -111,11 +112,13 @@ class Writer:
 
         Deletions come after all puts, so that a renamed key always has one of its names.
         """
-        summary, total = comparison.summary, self.written.total + comparison.summary.total
+        total = self.written.total + comparison.summary.total
         due = time.monotonic()
         pending: deque[Future[None]] = deque()
         with ThreadPoolExecutor(limits.PIPELINE_REQUESTS_MAX) as pool:
-            for deleting in (False, True) if summary.deleted else (False,):
+            for deleting in (False, True):
+                if deleting and not comparison.summary.deleted:
+                    break
                 for batch in self._batches(comparison, deleting, max_rate):
                     if max_rate:
                         due = max(due + len(batch) / max_rate, time.monotonic())
@@ -158,7 +161,7 @@ class Writer:
         except UncertainError as error:
             revision = self._settle(error, changes, compared_at, guards)
         except (CallerError, UnavailableError):
-            self._record(changes, 0)
+            self._record(changes, revision=0)
             raise
         self._record(changes, revision)
         if not revision:

@@ -75,7 +75,7 @@ def read_properties(data: bytes, folder: bytes, out: Collector, line: int = 1) -
             if isinstance(element, javaproperties.KeyValue):
                 name = element.key.encode()
                 out.charge(len(folder), number)
-                out.add(name and folder + name, element.value.encode(), number)
+                out.add(folder + name if name else b"", element.value.encode(), number)
         except (javaproperties.InvalidUEscapeError, UnicodeEncodeError):
             out.reject(number, "invalid \\u escape; write a backslash as \\\\", logical.encode())
 
@@ -87,7 +87,8 @@ def _logical_lines(text: str, first: int) -> Iterator[tuple[int, str]]:
         line = line.removesuffix("\n").lstrip(" \t\f")
         if not parts and line[:1] in ("", "#", "!"):
             continue
-        if (len(line) - len(line.rstrip("\\"))) % 2:
+        final_backslashes = len(line) - len(line.rstrip("\\"))
+        if final_backslashes % 2:       # the last one is not escaped, so the line continues
             parts.append(line[:-1])
         else:
             yield number - len(parts), "".join([*parts, line])
@@ -121,7 +122,8 @@ def encode_properties(records: Iterable[Record], prefix: bytes) -> bytes:
     keys: dict[bytes, bytes] = {}
     lines = []
     for record in records:
-        key, name = record.key, record.key.removeprefix(prefix).lstrip(b"/").replace(b"/", b".")
+        key = record.key
+        name = key.removeprefix(prefix).lstrip(b"/").replace(b"/", b".")
         if not name:
             raise PipelineError(f"the key {printable(key)} has no name; --exclude it")
         if keys.setdefault(name, key) != key:

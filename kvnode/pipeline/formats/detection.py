@@ -39,9 +39,9 @@ def by_content(data: bytes) -> str | None:
         fields = msgspec.json.decode(data, type=_Fields)
     except (msgspec.DecodeError, UnicodeError, RecursionError):
         return None
-    if fields.keys() <= {"header", "kvs", "more", "count"} and (
-        bytes(fields.get("kvs", b"")).startswith(b"[")
-        or b'"cluster_id"' in bytes(fields.get("header", b""))
-    ):
+    if not fields.keys() <= {"header", "kvs", "more", "count"}:
+        return None
+    has_keys = bytes(fields.get("kvs", b"")).startswith(b"[")
+    if has_keys or b'"cluster_id"' in bytes(fields.get("header", b"")):
         return "etcdctl"
     return None

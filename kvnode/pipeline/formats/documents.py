@@ -44,8 +44,9 @@ def parse(data: bytes, format: str, out: Collector, any_tags: bool = False) -> l
         if format == "yaml":
             roots = _YamlParser(data, out, any_tags).documents()
         else:
-            tree = (_parse_json if format == "json" else _parse_toml)(data.decode(), out)
-            roots = [Entry("", out.file, 1, 0, tree)]
+            parse_text = _parse_json if format == "json" else _parse_toml
+            tree = parse_text(data.decode(), out)
+            roots = [Entry("", out.file, line=1, column=0, value=tree)]
     except UnicodeDecodeError as error:
         line = data.count(b"\n", 0, error.start) + 1
         raise DocumentError(line, "not UTF-8 text: save the file as UTF-8") from None
@@ -110,7 +111,9 @@ def _parse_json(text: str, out: Collector) -> Any:
 
 def _json_places(text: str) -> Iterator[tuple[int, int]]:
     """Yields the line and column of each name in valid JSON. The parser does not report them."""
-    line, last_newline, previous = 1, -1, 0
+    line = 1
+    last_newline = -1
+    previous = 0
     for start in (string.start() for string in _JSON_STRING.finditer(text) if string[1]):
         line += text.count("\n", previous, start)
         last_newline = max(last_newline, text.rfind("\n", previous, start))
@@ -181,7 +184,8 @@ class _YamlParser:
                 if isinstance(event, yaml.DocumentStartEvent):
                     self._anchors.clear()
                     event = self._next()
-                    if not is_null(tree := self._build(event, 0)):
+                    tree = self._build(event, depth=0)
+                    if not is_null(tree):
                         roots.append(Entry("", self._out.file, _line_of(event), 0, tree))
         except yaml.reader.ReaderError as error:
             line = self._data.count(b"\n", 0, error.position) + 1
@@ -193,7 +197,8 @@ class _YamlParser:
         return roots
 
     def _build(self, event: Any, depth: int) -> Any:
-        line, start = _line_of(event), self._bytes
+        line = _line_of(event)
+        start = self._bytes
         if isinstance(event, yaml.AliasEvent):
             return self._alias(event.anchor or "", line)
         if depth > _DEPTH_MAX:
@@ -233,11 +238,14 @@ class _YamlParser:
         own: list[Entry] = []
         merged: dict[str, Entry] = {}
         for event in self._items():
-            line, name = _line_of(event), self._build(event, depth)
+            line = _line_of(event)
+            name = self._build(event, depth)
             if isinstance(name, Map | bytes):
                 raise DocumentError(line, "a name must be text; put {{...}} in quotes")
             tree = self._build(self._next(), depth)
-            if name != "<<" or getattr(event, "style", "alias"):
+            # Only a bare << merges. In quotes or through an alias, it is an ordinary name.
+            is_merge = name == "<<" and isinstance(event, yaml.ScalarEvent) and not event.style
+            if not is_merge:
                 name = name if isinstance(name, str) else name.text
                 own.append(Entry(name, self._out.file, line, event.start_mark.column + 1, tree))
                 continue

@@ -61,16 +61,21 @@ def read_etcdctl(data: bytes, out: Collector) -> None:
 
 def _add(key: bytes, value: bytes, line: int, out: Collector) -> None:
     """A dump has whole keys. One that is already under the prefix stays where it is."""
-    (out.add_key if key.startswith(out.prefix) else out.add)(key, value, line)
+    if key.startswith(out.prefix):
+        out.add_key(key, value, line)
+    else:
+        out.add(key, value, line)
 
 
 def _entries(
     data: bytes, items: list[msgspec.Raw], kind: type[T], out: Collector
 ) -> Iterator[tuple[int, T]]:
     """Decodes the items of a list in `data`, and yields each valid one with its line."""
-    start, end, line = 0, 0, 1
+    start = end = 0
+    line = 1
     for text in map(bytes, items):
-        previous, start = start, data.index(text, end)
+        previous = start
+        start = data.index(text, end)
         end = start + len(text)
         line += data.count(b"\n", previous, start)
         if (entry := _decode(text, kind, "a key and value", line, out)) is not None:

@@ -37,10 +37,10 @@ def read_jsonl(lines: Iterable[bytes], out: Collector) -> None:
                 out.reject(number, _syntax_fault(text, error), text)
             continue
         key, value = line.key_b64, line.value_b64
-        if (key is UNSET) is (line.key is UNSET):
-            out.reject(number, _field_fault("key", key is UNSET), text)
-        elif (value is UNSET) is (line.value is UNSET):
-            out.reject(number, _field_fault("value", value is UNSET), text)
+        if (key is UNSET) == (line.key is UNSET):       # it has both forms, or neither
+            out.reject(number, _field_fault("key", missing=key is UNSET), text)
+        elif (value is UNSET) == (line.value is UNSET):
+            out.reject(number, _field_fault("value", missing=value is UNSET), text)
         elif line.key == "":
             out.reject(number, "the key is empty", text)
         else:

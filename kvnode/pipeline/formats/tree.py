@@ -87,7 +87,10 @@ def plain(tree: Any, of_literal: Callable[[str], Any]) -> Any:
 
 def parse_literal(text: str) -> Any:
     """Returns the Python value of a literal's JSON. Python refuses very long integers."""
-    return json.loads(text, parse_int=lambda digits: (int if len(digits) < 400 else float)(digits))
+    def parse_int(digits: str) -> int | float:
+        return int(digits) if len(digits) < 400 else float(digits)
+
+    return json.loads(text, parse_int=parse_int)
 
 
 def below(names: list[str], entry: Entry) -> Any:
@@ -115,7 +118,8 @@ class Layers:
         into.is_document |= layer.is_document
         for name, entry in layer.entries.items():
             old = into.entries.get(name)
-            if old and not (type(old.value) is type(entry.value) is Map):
+            both_are_maps = old is not None and type(old.value) is Map and type(entry.value) is Map
+            if old and not both_are_maps:
                 self.replaced.append((old, entry))
             if type(entry.value) is Map:
                 if old is None or type(old.value) is not Map:
