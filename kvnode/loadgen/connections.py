@@ -190,7 +190,7 @@ class GrpcConnection(Connection):
             return
         try:
             while data := self._unsent or self.calls.next_output():
-                self._unsent = data
+                self._unsent = data     # in case `send` raises
                 self._unsent = data[self._socket.send(data):]
             self.wants_write = False
         except _WOULD_BLOCK:
@@ -218,7 +218,9 @@ class NativeConnection(Connection):
         dealer.connect(self.endpoint.url)
 
     def _present_token(self) -> None:
-        self._send(native.encode_hello(native.Hello(VERSION, VERSION, "kvnode-bench", self._token)))
+        self._send(native.encode_hello(native.Hello(
+            version_min=VERSION, version_max=VERSION, client_name="kvnode-bench",
+            token=self._token)))
 
     def _close_socket(self) -> None:
         with suppress(zmq.Again):
@@ -263,7 +265,8 @@ class NativeConnection(Connection):
                 case Opcode.LEAVING:
                     self.calls.draining, self.ready = True, False
                 case Opcode.ERROR:
-                    self.drop(native.decode_error(message)[1])
+                    _code, text = native.decode_error(message)
+                    self.drop(text)
         except (DecodeError, ValueError) as error:
             self.drop(error)
 

@@ -122,7 +122,8 @@ class Load:
         self._allow(0, allowed if allowed >= needed_bytes else 0)
         guard = threading.Thread(target=self._guard, daemon=True)
         guard.start()
-        switch_seconds, cpu = sys.getswitchinterval(), time.process_time()
+        switch_seconds = sys.getswitchinterval()
+        cpu = time.process_time()
         sys.setswitchinterval(SWITCH_SECONDS)
         gc.freeze()     # a collection of all objects would pause the loop
         if observer.stopped:
@@ -205,7 +206,8 @@ class Load:
         busy = 1 - loop.idle_ns / nanoseconds
         saturated = busy > BUSY_PART_MAX and nanoseconds > INTERVAL_SECONDS * 1e9
         late = loop.delayed > LATE_PART_MAX * count
-        reached_quota = loop.full and loop.written_bytes_max != (workload.max_written or None)
+        has_own_limit = workload.max_written != 0 and loop.written_bytes_max == workload.max_written
+        reached_quota = loop.full and not has_own_limit
         lost = sorted({url for link in self._links for url in link.lost})
         figures = self._recorder.figures(nanoseconds / 1e9)
         reads = [figures[name] for name, one in workload.operations.items()
@@ -230,7 +232,8 @@ class Load:
             "The load was interrupted.": interrupted,
         }
         return Measurement(
-            figures, self._recorder.series,
-            [(start / 1e9, length / 1e9) for start, length in loop.gaps], loop.longest_gap_ns / 1e9,
-            loop.conflicts, cpu, saturated or late, reached_quota,
-            [text for text, applies in notes.items() if applies], checked=self._checked)
+            operations=figures, series=self._recorder.series,
+            gaps=[(start / 1e9, length / 1e9) for start, length in loop.gaps],
+            longest_gap=loop.longest_gap_ns / 1e9, conflicts=loop.conflicts, generator_cpu=cpu,
+            generator_limited=saturated or late, reached_quota=reached_quota,
+            notes=[text for text, applies in notes.items() if applies], checked=self._checked)

@@ -43,7 +43,8 @@ def parse_objectives(
 
     compact: whether their compactions will run.
     """
-    names, compactions = {ALL}, set()
+    names = {ALL}
+    compactions = set()
     for workload in workloads:
         names.update(workload.names)
         compactions |= {name for name, one in workload.operations.items() if one.kind == "compact"}
@@ -62,11 +63,15 @@ def _parse(text: str) -> Objective:
         if not (match := _OBJECTIVE.fullmatch(text)):
             raise ValueError
         operation, measure, sign, bound = match.groups()
-        if measure == "errors" and not bound.endswith("%"):
-            raise ValueError
-        number = bound.removesuffix("%" if measure == "errors" else "/s")
-        return Objective(text, operation or ALL, measure, sign,
-                         float(number) if measure in ("errors", "rate") else parse_duration(bound))
+        if measure == "errors":
+            if not bound.endswith("%"):
+                raise ValueError
+            number = float(bound.removesuffix("%"))
+        elif measure == "rate":
+            number = float(bound.removesuffix("/s"))
+        else:
+            number = parse_duration(bound)
+        return Objective(text, operation or ALL, measure, sign, number)
     except ValueError:
         raise ConfigError(f'"{text}" is not an objective: write p99<10ms, max<1s, errors<0.1% or '
                           "rate>5000, or put:p99<10ms for one operation") from None
@@ -88,5 +93,6 @@ def misses(objectives: Sequence[Objective], measurements: Sequence[Measurement])
     if objectives and ALL not in may_fail:
         failed = sum(measurement.operations[name].failed
                      for measurement in measurements for name in names.keys() - may_fail - {ALL})
-        found += [f"no errors ({failed:,})"] if failed else []
+        if failed:
+            found.append(f"no errors ({failed:,})")
     return found

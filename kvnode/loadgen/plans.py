@@ -89,7 +89,8 @@ def _zipf_ranks(uniform: np.ndarray) -> np.ndarray:
     Source: Gray et al., Quickly generating billion-record synthetic databases, SIGMOD 1994.
     """
     power = 1 - ZIPF_EXPONENT
-    first, two = 1 / ZIPF_SUM, (1 + 2**-ZIPF_EXPONENT) / ZIPF_SUM
-    slope = (1 - (2 / ZIPF_RANKS) ** power) / (1 - two)
+    share_of_first = 1 / ZIPF_SUM
+    share_of_two = (1 + 2**-ZIPF_EXPONENT) / ZIPF_SUM
+    slope = (1 - (2 / ZIPF_RANKS) ** power) / (1 - share_of_two)
     ranks = (ZIPF_RANKS * (1 - slope * (1 - uniform)) ** (1 / power)).astype(np.int64)
-    return np.where(uniform < two, uniform >= first, ranks)
+    return np.select([uniform < share_of_first, uniform < share_of_two], [0, 1], ranks)

@@ -91,12 +91,13 @@ class Quota:
         least: the load is useless with less.
         """
         for _ in range(CLAIM_ATTEMPTS):
-            allowed, enough = self._share(kept, 0, least)
+            allowed, enough = self._share(kept, held=0, least=least)
             if enough:
                 return allowed
             self._claim(kept + 1)           # the others count this run, and shrink their shares
             time.sleep(random.random())     # so that runs that began together drift apart
-        return self._share(kept, 0, least)[0]
+        allowed, _ = self._share(kept, held=0, least=least)
+        return allowed
 
     def renew(self, kept: int, held: int, least: int = 0) -> int:
         """Returns how much may follow the writes that were answered before this call.
@@ -104,7 +105,8 @@ class Quota:
         held: how much may follow them so far. Blocking: for COMMIT_SECONDS.
         """
         time.sleep(COMMIT_SECONDS)
-        return self._share(kept, held, least)[0]
+        allowed, _ = self._share(kept, held, least)
+        return allowed
 
     def end(self, kept: int) -> None:
         """Gives up what a load has not used. Blocking: for COMMIT_SECONDS. Errors: none."""
@@ -118,7 +120,9 @@ class Quota:
         room = self.fullest().room - kept
         fair = max(room // (len(others) + 2), 0)        # one part stays free for a new run
         least = least if least <= room else 0
-        wanted = max(min(fair, max((room - sum(others)) // 2, held)), least)
+        unclaimed = room - sum(others)
+        available = max(unclaimed // 2, held)
+        wanted = max(min(fair, available), least)
         try:
             self._claim(kept + max(held, wanted))
         except RequestError as error:
@@ -144,7 +148,8 @@ class Quota:
                     raise
                 self._claims.pop()
                 return self._claim(amount, seconds)
-        while len(self._claims) > bool(amount):
+        staying = 1 if amount else 0        # the new claim is the last in the list
+        while len(self._claims) > staying:
             try:
                 self._client.revoke(self._claims[0])
             except RequestError as error:

@@ -31,9 +31,14 @@ def _latencies(samples: np.ndarray) -> tuple[np.ndarray, np.ndarray]:
     shift = np.maximum(np.frexp(micros)[1] - HISTOGRAM_BITS, 0)
     micros = micros >> shift << shift
     values, counts = np.unique(micros[latencies >= 0], return_counts=True)
-    several = np.flatnonzero(keys < -1)
+    several = np.flatnonzero(keys < -1)     # -N stands for N requests without a response
     np.add.at(counts, np.searchsorted(values, micros[several]), -keys[several] - 1)
     return values, counts
+
+
+def _worse(latency: float | None, other: float | None) -> float | None:
+    """Returns the higher latency, or None if neither was measured."""
+    return max(latency or 0, other or 0) or None
 
 
 class _Totals:
@@ -61,7 +66,9 @@ class _Totals:
 
     def _successes(self, samples: np.ndarray) -> tuple[int, int]:
         keys = samples["keys"][samples["keys"] >= 0]
-        return int(keys.sum()) if self._counts_keys else len(keys), int(keys.sum())
+        key_count = int(keys.sum())
+        count = key_count if self._counts_keys else len(keys)
+        return count, key_count
 
 
 class Recorder:
@@ -108,8 +115,9 @@ class Recorder:
     def add_to_last_point(self, samples: np.ndarray, errors: Errors) -> None:
         """Adds what follows the load's end. As a point, it would look like a drop in throughput."""
         last = self.series[-1]
-        p99 = max(last.p99 or 0, self._count_and_p99(samples)[1] or 0) or None
-        self.series[-1] = last._replace(p99=p99, errors=last.errors + sum(errors.values()))
+        _, p99 = self._count_and_p99(samples)
+        self.series[-1] = last._replace(
+            p99=_worse(last.p99, p99), errors=last.errors + sum(errors.values()))
 
     def _count_and_p99(self, samples: np.ndarray) -> tuple[int, float | None]:
         samples = samples.compress(self._in_all[samples["operation"]])
@@ -122,11 +130,12 @@ class Recorder:
     def _join(self, index: int) -> None:
         """Joins a point with the next. The worse p99 stays, so that a spike remains visible."""
         start = self.series[index - 1].seconds if index else 0
-        a, b = self.series[index : index + 2]
-        count = a.rate * (a.seconds - start) + b.rate * (b.seconds - a.seconds)
+        first, second = self.series[index : index + 2]
+        count = first.rate * (first.seconds - start)
+        count += second.rate * (second.seconds - first.seconds)
         self.series[index : index + 2] = [Point(
-            b.seconds, count / (b.seconds - start), max(a.p99 or 0, b.p99 or 0) or None,
-            a.errors + b.errors)]
+            second.seconds, rate=count / (second.seconds - start),
+            p99=_worse(first.p99, second.p99), errors=first.errors + second.errors)]
 
     def figures(self, end_seconds: float) -> dict[str, Figures]:
         """Returns the figures of each operation and of ALL.

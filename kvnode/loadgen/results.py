@@ -70,7 +70,8 @@ class Figures(Struct):
 
 def combine(parts: Sequence[Figures], seconds: float) -> Figures:
     """Adds up figures that together took `seconds`."""
-    histogram, errors = new_histogram(), Counter[str]()
+    histogram = new_histogram()
+    errors = Counter[str]()
     for part in parts:
         histogram.decode_and_add(part.histogram)
         errors.update(part.errors)

@@ -99,7 +99,7 @@ def sweep(
             limit = _try_load(sandbox, case, objectives, rounds)
             if sandbox.observer.stopped:
                 return
-            search.record(not limit)
+            search.record(passed=not limit)
             capacity = run.capacities.setdefault(
                 sandbox.target.name, Capacity(0, unit, "No higher load was tried."))
             capacity.load = search.passed

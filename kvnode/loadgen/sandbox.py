@@ -187,8 +187,9 @@ class Sandbox:
     def _read(self, keys: KeySet, shape: KeyShape) -> Iterator[bytes]:
         """Yields RangeResponses with all keys of a set. Only verification needs their values."""
         stored = self._client.range(keys.prefix, prefix=True, count_only=True).count
-        each = keys.key_bytes + shape.value_sizes[1] * self._verify
-        for prefix in keys.parts(stored, READ_BYTES_MAX // each):
+        _, value_bytes_max = shape.value_sizes
+        record_bytes = keys.key_bytes + (value_bytes_max if self._verify else 0)
+        for prefix in keys.parts(stored, READ_BYTES_MAX // record_bytes):
             body = range_request(prefix, prefix + b"\xff", keys_only=not self._verify)
             yield self._client.call(Kind.RANGE, body)
 
@@ -199,10 +200,12 @@ class Sandbox:
         measurements. A measurement is repeated if only some writes fail, as they do when a member
         dies.
         """
-        preload, shape = _preload(workload, name), workload.keys[name]
+        preload = _preload(workload, name)
+        shape = workload.keys[name]
         self.observer.on_start(self.target.name, preload, preloading=True)
-        request_bytes = min(preload.operations["load"].txn_ops, shape.count) * _put_bytes(
-            self._keys[name], shape.value_sizes[1])
+        _, value_bytes_max = shape.value_sizes
+        puts_per_request = min(preload.operations["load"].txn_ops, shape.count)
+        request_bytes = puts_per_request * _put_bytes(self._keys[name], value_bytes_max)
         done, attempts = 0, 1
         while True:
             least = (needed_bytes * (1 - done / preload.total) if self._quota.sees_others()
@@ -284,8 +287,9 @@ class Sandbox:
         try:
             for keys in self._keys.values():
                 stays = self._keep and not keys.leases
-                for prefix in () if stays else keys.parts(keys.created, DELETE_KEYS_MAX):
-                    _insist(partial(delete, prefix))
+                if not stays:
+                    for prefix in keys.parts(keys.created, DELETE_KEYS_MAX):
+                        _insist(partial(delete, prefix))
                 while keys.leases:
                     _insist(partial(self._client.revoke, keys.leases.pop()))
             if not self._keep:
@@ -327,7 +331,8 @@ def _put_bytes(keys: KeySet, value_size: float) -> float:
 def _preload(workload: Workload, name: str) -> Workload:
     """Returns the workload that writes each key of a set once."""
     shape = workload.keys[name]
-    fitting = PRELOAD_TXN_BYTES // (shape.key_size + shape.value_sizes[1] + 1)
+    _, value_bytes_max = shape.value_sizes
+    fitting = PRELOAD_TXN_BYTES // (shape.key_size + value_bytes_max + 1)
     txn_ops = max(min(PRELOAD_TXN_OPS, fitting), 1)
     return Workload(
         name=f"loading {name}", seed=workload.seed, clients=PRELOAD_CLIENTS, duration=0, warm_up=0,

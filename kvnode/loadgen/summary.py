@@ -106,15 +106,17 @@ def tables(run: Run) -> list[Table]:
                                  *(spread(ratios(*pair, case.paired), "×") for pair in columns)])
     if len(run.targets) == 1:
         for row in figures + errors:
-            row[1] = ""
-    return [_without_empty_columns(table) for table in (
+            row[1] = ""     # the column "target", which is then left out
+    ratios_title = "Ratios"
+    if not all(map(_has_single_round, run.cases)):
+        ratios_title += ": the median and the range over the rounds"
+    found = [
         Table("Throughput, and latency in ms",
-              ["", "target", "per second", "keys/s", *COLUMNS, "errors"], figures, 2),
-        Table("Ratios" if all(map(_has_single_round, run.cases)) else
-              "Ratios: the median and the range over the rounds",
-              ["", "targets", "throughput", "p99"], compared, 2),
-        Table("Errors", ["", "target", "kind", "count"], errors, 3),
-    ) if table.rows]
+              ["", "target", "per second", "keys/s", *COLUMNS, "errors"], figures, labels=2),
+        Table(ratios_title, ["", "targets", "throughput", "p99"], compared, labels=2),
+        Table("Errors", ["", "target", "kind", "count"], errors, labels=3),
+    ]
+    return [_without_empty_columns(table) for table in found if table.rows]
 
 
 def _has_single_round(case: Case) -> bool:

@@ -117,8 +117,12 @@ class Workload(Struct, forbid_unknown_fields=True, kw_only=True):
     @property
     def names(self) -> list[str]:
         """The names of everything that is measured, in the order of their numbers."""
-        asks = any(one.progress_every for one in self.watchers)
-        return [*self.operations, *[WATCH] * bool(self.watchers), *[PROGRESS] * asks]
+        names = list(self.operations)
+        if self.watchers:
+            names.append(WATCH)
+        if any(one.progress_every for one in self.watchers):
+            names.append(PROGRESS)
+        return names
 
 
 READS = ("range", "list", "count", "read-modify-write")
@@ -276,7 +280,8 @@ def _problem(operation: Operation, keys: KeyShape) -> str:
     for field in msgspec.to_builtins(operation):
         if operation.kind not in _KINDS_WITH.get(field, KINDS):
             return f"`{field}` is only for the kinds {', '.join(_KINDS_WITH[field])}"
-    if (operation.weight != 1) + bool(operation.rate) + bool(operation.every) > 1:
+    given = [operation.weight != 1, bool(operation.rate), bool(operation.every)]
+    if given.count(True) > 1:
         return "give only one of `weight`, `rate` and `every`"
     if operation.clients and not operation.own_rate:
         return "`clients` needs `rate` or `every`, because the mix shares the workload's clients"
