@@ -134,7 +134,8 @@ class RenderedFiles:
         return path.with_name(f".{path.name}.reload")
 
     async def _write(self, feed: Feed) -> None:
-        contents, changes = feed.take(), []
+        contents = feed.take()
+        changes = []
         with ExitStack() as opened:
             for path, template in self.templates.items():
                 remove_leftovers(path, self._suffix(path))
@@ -162,7 +163,8 @@ class RenderedFiles:
                     touch_file(self._reload_due)
         except OSError:
             for change in changes:
-                if change.old != change.new == _read(change.place):
+                was_replaced = change.old != change.new and _read(change.place) == change.new
+                if was_replaced:
                     self._undo(change)
             if not was_due:
                 remove_file(self._reload_due)
@@ -204,7 +206,11 @@ def _read(place: Location) -> bytes | None:
 
 
 def _with_paths(command: str, paths: list[Path]) -> str:
-    return PLACEHOLDER.sub(lambda found: shlex.quote(str(paths[int(found[1] or 1) - 1])), command)
+    def quoted_path(placeholder: re.Match[str]) -> str:
+        number = int(placeholder[1] or 1)       # {file} is {file1}
+        return shlex.quote(str(paths[number - 1]))
+
+    return PLACEHOLDER.sub(quoted_path, command)
 
 
 def _cause(error: Exception) -> str:

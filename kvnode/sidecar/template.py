@@ -91,7 +91,7 @@ class _Environment(SandboxedEnvironment):
     def _convert(self, function: Callable[..., Any], value: Any, *args: Any, **more: Any) -> Any:
         if id(value) not in self._origins:
             return function(value, *args, **more)
-        self.last_key = self._origins[id(value)][0]
+        self.last_key, _ = self._origins[id(value)]
         return self.note(self.last_key, function(value, *args, **more))
 
 
@@ -115,7 +115,8 @@ class _Keys:
     def keys(self, folder: str = "") -> dict[str, str]:
         """Returns all keys below a folder with their values, in order, and relative to it."""
         start = self._whole(folder)
-        start += b"/" if start and not start.endswith(b"/") else b""
+        if start and not start.endswith(b"/"):
+            start += b"/"
         later = self._sorted[bisect_left(self._sorted, start) :]
         found = {_text(key[len(start) :]): self._value(key)
                  for key in takewhile(lambda key: key.startswith(start), later) if key != start}

@@ -33,6 +33,7 @@ VARIABLE_BYTES_MAX = 128 << 10
 _SPARE_BYTES = 4096
 """Room for the program's path, and for the interpreter of a script."""
 _FAULTS_MAX = 20
+_SPACE_OR_PUNCTUATION = re.compile(rb"[ -/:-@\[-`{-~]")
 
 
 def as_variables(
@@ -51,7 +52,7 @@ def as_variables(
     for key, value in pairs:
         if key.endswith(b"/") and not value:
             continue    # Consul marks a folder like this
-        name = re.sub(rb"[ -/:-@\[-`{-~]", b"_", key[len(prefix) :].lstrip(b"/")).upper()
+        name = _SPACE_OR_PUNCTUATION.sub(b"_", key[len(prefix) :].lstrip(b"/")).upper()
         shown = name.decode("latin-1")
         if not re.fullmatch(rb"[A-Z_]\w*", name):
             faults.append(f"{_show(key)}: a name must be ASCII, and must not start with a digit")
@@ -63,7 +64,8 @@ def as_variables(
             faults.append(f"{_show(key)}: a variable can't hold a NUL byte")
         keys[name], variables[name] = key, value
     if faults:
-        faults[_FAULTS_MAX:] = ["... and more"] if faults[_FAULTS_MAX:] else []
+        if len(faults) > _FAULTS_MAX:
+            faults[_FAULTS_MAX:] = ["... and more"]
         raise CallerError("\n".join(["these keys can't be variables:", *faults]))
     return variables
 
