@@ -108,7 +108,8 @@ class Access:
     def spans(self, prefix: bytes, start: bytes = b"") -> list[Span]:
         """Returns the readable parts of a prefix from the key `start` on, in order."""
         if not (self._is_known or self._lacks_quorum):
-            self._readable, self._is_known = self._look_up(), True
+            self._readable = self._look_up()
+            self._is_known = True
         first, end = prefix_range(prefix)
         parts = (Span(max(first, start, span.start), min(end, span.end, key=_end_order))
                  for span in self._readable)
@@ -130,7 +131,8 @@ class Access:
                 key = (self._readable or [EVERYTHING])[0].start
                 self._client.range(key, count_only=True, timeout=timeout)
             else:
-                self._readable, self._is_known = self._look_up(timeout), True
+                self._readable = self._look_up(timeout)
+                self._is_known = True
 
     def _look_up(self, timeout: float | None = None) -> list[Span]:
         try:
@@ -158,8 +160,13 @@ def maybe_unchanged(client: Client, spans: list[Span], since: int) -> Json | Non
     if not since or not spans:
         return None
     revision = client.range(spans[0].start, count_only=True).revision
-    with suppress(CompactedError):
-        if revision == since or (revision > since and not any(
-                next(client.past_events(*span, start_revision=since + 1), None) for span in spans)):
-            return {"unchanged": True, "revision": revision}
-    return None
+    if revision < since:        # the store was restored or replaced
+        return None
+    if revision > since:
+        try:
+            for span in spans:
+                if next(client.past_events(*span, start_revision=since + 1), None):
+                    return None
+        except CompactedError:
+            return None
+    return {"unchanged": True, "revision": revision}

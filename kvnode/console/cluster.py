@@ -103,7 +103,7 @@ class Cluster:
         own = {member.id: member.client_urls for member in members}.get(status.header.member_id, [])
         pages = own if self._scheme == "tcp" else [url]
         metrics = (maybe_fetch_metrics(page, self._credentials, PROBE_SECONDS) for page in pages)
-        return _Probe(url, status, None, members, next(filter(None, metrics), None))
+        return _Probe(url, status, members=members, metrics=next(filter(None, metrics), None))
 
     def _alarms(self, statuses: list[StatusResult]) -> list[str]:
         """Takes the alarms from the status, because the Alarm request needs a quorum."""

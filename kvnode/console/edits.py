@@ -43,7 +43,8 @@ class Edits:
         """
         def publish() -> bool:
             found = self._client.range(path)
-            if sum(stored.mod_revision for stored in found.kvs) != seen:
+            modified = found.kvs[0].mod_revision if found.kvs else 0
+            if modified != seen:
                 return False
             puts = {} if value is None else {path: value}
             self._client.publish(
@@ -58,7 +59,8 @@ class Edits:
             return result
         # If a response was lost, the second attempt finds the value of the first.
         current = with_value(self._client.range(path, stamps=True))
-        return {"done": (current and current["value"]) == value, "key": current}
+        current_value = current["value"] if current else None
+        return {"done": current_value == value, "key": current}
 
     def delete_folder(self, path: Key, counted_at: int, message: str = "") -> Json:
         """Deletes a folder, unless a key in it was written after the revision `counted_at`."""

@@ -43,7 +43,8 @@ class KeyBrowser:
 
     def folder(self, path: Key, start: Key = FIRST, values: bool = False, since: int = 0) -> Json:
         """Returns a page of a folder's entries from `start` on, and the number of all its keys."""
-        stale, spans = self._access.is_stale(), self._access.spans(path)
+        stale = self._access.is_stale()
+        spans = self._access.spans(path)
         if not stale and (unchanged := maybe_unchanged(self._client, spans, since)):
             return unchanged
         count, revision = self._count(spans)
@@ -79,7 +80,10 @@ class KeyBrowser:
         reader = StoreReader(
             self._client, revision, keys_only=not values, serializable=True, stamps=True)
         matches: list[Json] = []
-        scanned, size, has_text, next_name = 0, 0, texts.matcher(text), None
+        scanned = 0
+        size = 0
+        has_text = texts.matcher(text)
+        next_name = None
         for stored in (one for span in spans for page in reader.pages(*span) for one in page):
             if (len(matches) == limits.CONSOLE_PAGE_ENTRIES or scanned == limits.CONSOLE_SCAN_KEYS
                     or size > limits.CONSOLE_SCAN_BYTES):
@@ -112,7 +116,8 @@ class KeyBrowser:
         page = read(span.start, limits.CONSOLE_PAGE_ENTRIES + 2)
         while entries := list(_join(_entry_of(folder, stored) for stored in page.kvs)):
             yield from entries
-            last, unread = entries[-1], page.count - len(page.kvs)
+            last = entries[-1]
+            unread = page.count - len(page.kvs)
             start = last.key + b"\0" if last.stored else prefix_end(last.key)
             if not unread or not span.ends_after(start):
                 yield last._replace(keys=unread)
@@ -126,7 +131,9 @@ class KeyBrowser:
         previews: dict[bytes, Json] = {}
         reader = StoreReader(self._client, revision, serializable=True)
         for is_key, neighbours in groupby(page, lambda entry: entry.stored is not None):
-            while is_key and (keys := [one.key for one in islice(neighbours, _PREVIEWS_PER_READ)]):
+            if not is_key:
+                continue
+            while keys := [one.key for one in islice(neighbours, _PREVIEWS_PER_READ)]:
                 if sum(one["size"] for one in previews.values()) > limits.CONSOLE_PREVIEW_BYTES:
                     return previews
                 previews |= {key: _preview(one.value) for key, one in reader.find(keys).items()}
@@ -135,7 +142,9 @@ class KeyBrowser:
 
 def _entry_of(folder: bytes, stored: KeyValue) -> _Entry:
     slash = stored.key.find(b"/", len(folder))
-    return _Entry(stored.key, stored, 1) if slash < 0 else _Entry(stored.key[: slash + 1], None, 1)
+    if slash < 0:
+        return _Entry(stored.key, stored, keys=1)
+    return _Entry(stored.key[: slash + 1], stored=None, keys=1)
 
 
 def _join(parts: Iterator[_Entry]) -> Iterator[_Entry]:

@@ -40,7 +40,8 @@ class Leases:
         if id and not re.fullmatch(r"-?[0-7]?[0-9a-fA-F]{1,15}", id):
             raise CallerError("a lease ID is a 64-bit number in hex")
         ids = [int(id, 16)] if id else self._ids()
-        keys_max, end = CONSOLE_LEASES_MAX if id else _KEYS_PER_LEASE, skip + CONSOLE_PAGE_ENTRIES
+        keys_max = CONSOLE_LEASES_MAX if id else _KEYS_PER_LEASE
+        end = skip + CONSOLE_PAGE_ENTRIES
         return {"count": len(ids), "next": end if end < len(ids) else None, "leases": [
             {"id": f"{lease.id:x}", "ttl": lease.ttl, "granted": lease.granted_ttl,
              "count": len(lease.keys), "keys": [*map(name_of, sorted(lease.keys)[:keys_max])]}
@@ -77,7 +78,9 @@ class Leases:
 
     def _ids_of_readable_keys(self) -> set[int]:
         """Returns the leases of the user's first keys. It reads as much as one step of a search."""
-        reader, ids, size = StoreReader(self._client), set(), 0
+        reader = StoreReader(self._client)
+        ids = set()
+        size = 0
         keys = (one for span in self._access.spans(b"") for page in reader.pages(*span)
                 for one in page)
         for stored in islice(keys, CONSOLE_SCAN_KEYS):

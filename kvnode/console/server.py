@@ -92,8 +92,10 @@ class Console:
         self._urls = [*dict.fromkeys(endpoint.url for endpoint in client.endpoints)]
         self._access = Access(client, user)
         self._cluster = Cluster(self._urls, connect, credentials)
-        keys, history = KeyBrowser(client, self._access), History(client, self._access)
-        leases, edits = Leases(client, self._access), Edits(client)
+        keys = KeyBrowser(client, self._access)
+        history = History(client, self._access)
+        leases = Leases(client, self._access)
+        edits = Edits(client)
         methods: dict[str, list[Callable[..., Json | BinaryIO]]] = {
             "GET": [self.session, keys.folder, keys.key, keys.search, history.revisions,
                     history.diff, history.rollback_preview, history.revert_preview, history.export,
@@ -142,7 +144,8 @@ class Console:
         await app(scope, receive, send_with_headers)
 
     def _maybe_refusal(self, request: Request) -> Response | None:
-        host, token = request.headers.get("host", ""), request.query_params.get("token", "")
+        host = request.headers.get("host", "")
+        token = request.query_params.get("token", "")
         if not _LOOPBACK.fullmatch(host):
             return PlainTextResponse("The console answers only at 127.0.0.1 and localhost.", 403)
         if request.headers.get("origin", f"http://{host}") != f"http://{host}":

@@ -20,7 +20,8 @@ _MANY_MARKS = re.compile(r"((?:[^\w\0-\x7f]|[\uff9e\uff9f]){30})(?:[^\w\0-\x7f]|
 
 def matcher(text: bytes) -> Callable[[bytes], bool]:
     """Returns a test for bytes that contain `text`, in any case and in any of Unicode's forms."""
-    lower, folded = text.lower(), _folded(text)
+    lower = text.lower()
+    folded = _folded(text)
     return lambda data: lower in data.lower() or folded in _folded(data)
 
 

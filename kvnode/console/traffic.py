@@ -76,7 +76,9 @@ def maybe_fetch_metrics(url: str, credentials: Credentials, timeout: float) -> M
 
 def percentile(buckets: Counter[float], part: float) -> float | None:
     """Estimates a percentile in seconds, as Prometheus does. Returns None without requests."""
-    rank, lower, below = part * buckets[inf], 0.0, 0
+    rank = part * buckets[inf]
+    lower = 0.0
+    below = 0
     for bound, count in sorted(buckets.items()):
         if count >= rank > 0:
             share = (rank - below) / (count - below)
@@ -97,7 +99,8 @@ class Traffic:
     def add(self, now: float, members: dict[int, Metrics]) -> None:
         """Adds a point from each member's counters at the Unix time `now`."""
         self.has_figures |= any(metrics.buckets for metrics in members.values())
-        change, seconds = Metrics(), now - self._last_at
+        change = Metrics()
+        seconds = now - self._last_at
         known = members.keys() & self._last.keys()
         for member in known:
             new, old = members[member], self._last[member]
