@@ -115,7 +115,8 @@ class Frame:
             title += f" session={self.session} lowest_open={self.lowest_open}"
         body = self.body
         if self.opcode == Opcode.ERROR:
-            title, body = f"{title} {_name(Code, int.from_bytes(body[:4], 'little'))}", body[4:]
+            title = f"{title} {_name(Code, int.from_bytes(body[:4], 'little'))}"
+            body = body[4:]
         lines = [f"{title} {_fields(HELLOS.get(self.opcode), body)}"]
         lines += [f"  {item}" for item in self.items[:SHOWN_ITEMS_MAX]]
         if len(self.items) > SHOWN_ITEMS_MAX:
@@ -144,7 +145,8 @@ def decode(data: bytes) -> Frame:
     layout = {Opcode.REQUESTS: REQUEST, Opcode.RESPONSES: RESPONSE}.get(opcode)
     at = HEADER.size
     if layout is None:
-        frame.body, at = data[at:], len(data)
+        frame.body = data[at:]
+        at = len(data)
     while layout and count and at + layout.size <= len(data):
         number, size, kind_or_code, state, *rest = layout.unpack_from(data, at)
         at, count = at + layout.size + size, count - 1
@@ -180,11 +182,12 @@ class Joiner:
     def add(self, data: bytes) -> Frame | None:
         """Returns None if more pieces must follow. Errors: Violation."""
         is_piece = len(data) >= HEADER.size and data[4] == Opcode.PIECE
-        if len(data) > Limit.PIECE_BYTES + HEADER.size * is_piece:
+        payload_bytes = len(data) - HEADER.size if is_piece else len(data)
+        if payload_bytes > Limit.PIECE_BYTES:
             raise Violation(Rule.PIECES, f"first a piece of {dump(split(data)[0])}", dump(data))
         if not is_piece:
             return decode(data)
-        size = HEADER.unpack_from(data)[4]
+        _magic, _opcode, _, _, size, *_ = HEADER.unpack_from(data)
         self.size = self.size or size
         self.pieces += data[HEADER.size :]
         if size != self.size or len(self.pieces) > size:
@@ -192,7 +195,9 @@ class Joiner:
             raise Violation(Rule.PIECE_COUNT, expected, dump(data))
         if len(self.pieces) < size:
             return None
-        whole, self.pieces, self.size = bytes(self.pieces), bytearray(), 0
+        whole = bytes(self.pieces)
+        self.pieces = bytearray()
+        self.size = 0
         return decode(whole)
 
 
@@ -217,7 +222,7 @@ def shortened(text: str) -> str:
 
 
 def _hex(data: bytes) -> str:
-    return data[:SHOWN_BYTES_MAX].hex() + "..." * (len(data) > SHOWN_BYTES_MAX)
+    return data.hex() if len(data) <= SHOWN_BYTES_MAX else data[:SHOWN_BYTES_MAX].hex() + "..."
 
 
 def _name(names: type[IntEnum], number: int) -> str:

@@ -172,7 +172,8 @@ class Proxy:
             for response in frame.responses:
                 if request := connection.referee.pending.get(response.id):
                     response.kind = request.kind
-            if not connection.closed and self._passes(Message(connection, frame, False)):
+            message = Message(connection, frame, from_binding=False)
+            if not connection.closed and self._passes(message):
                 connection.deliver(frame)
         connection.cut("the member")
 

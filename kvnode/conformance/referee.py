@@ -51,7 +51,8 @@ class Referee:
     def on_delivered(self, frame: Frame) -> None:
         """Records a frame for the binding."""
         if frame.opcode == Opcode.HELLO_OK:
-            self.limits, self.lowest_open = HelloOk.FromString(frame.body), 0
+            self.limits = HelloOk.FromString(frame.body)
+            self.lowest_open = 0
         elif frame.opcode == Opcode.CREDIT:
             self.limits.credit_bytes = int.from_bytes(frame.body, "little")
         for response in frame.responses:
@@ -123,7 +124,8 @@ class Referee:
             if (write.session == frame.session and not write.answered
                     and 0 < write.sequence < frame.lowest_open):
                 raise Violation(Rule.LOWEST_OPEN, replace(frame, lowest_open=write.sequence), frame)
-        if frame.lowest_open < (least := max(self.lowest_open, 1)):
+        least = max(self.lowest_open, 1)
+        if frame.lowest_open < least:
             raise Violation(Rule.LOWEST_OPEN, replace(frame, lowest_open=least), frame)
         self.lowest_open = frame.lowest_open
         for request in frame.requests:

@@ -65,7 +65,8 @@ async def run_case(
 ) -> None:
     """Runs a case with its own adapter, proxy and keys. Errors: Violation, Skipped."""
     await cluster.start_members()
-    proxy, adapter = Proxy(transcript), Adapter(transcript)
+    proxy = Proxy(transcript)
+    adapter = Adapter(transcript)
     async with AsyncExitStack() as cleanup:
         store = await cleanup.enter_async_context(cluster.client())
         prefix = b"%d/" % (await store.put("case")).revision

@@ -70,7 +70,8 @@ class Trial:
     async def wait(self, find: Callable[[], T | None], expected: object) -> T:
         """Returns the first true result of `find`."""
         def find_while_running() -> T | None:
-            found, status = find(), self.adapter.status
+            found = find()
+            status = self.adapter.status
             if not found and status is not None:
                 raise Violation(self.rule, expected, f"the adapter exited with status {status}")
             return found

@@ -89,7 +89,8 @@ class Run:
         await self.watches.wait_created()
         await self.leases.check()
         self.network.scripts.clear()
-        before, self.connection_count = self.connection_count, len(connections)
+        before = self.connection_count
+        self.connection_count = len(connections)
         # After this put, the binding has noticed a lost connection or session.
         await calls.wait(calls.start_plain_put())
         if self.network.session_lost:
@@ -143,7 +144,7 @@ class Run:
             calls.start_plain_put()
             old = len(trial.proxy.connections)
             trial.rule = Rule.RECONNECT
-            await trial.wait(lambda: trial.proxy.connections[old:], "a new connection")
+            await trial.wait(lambda: len(trial.proxy.connections) > old, "a new connection")
             await self.burst(hurried_share=0.8)
             await calls.wait(*(call for call in calls.open if call.may_give_up))
         for call in calls.open[-BURST_CALLS:]:
@@ -174,7 +175,8 @@ class Run:
         trial, calls = self.trial, self.calls
         with self.network.holding():
             await self._start_writes()
-            trial.inject(refusal := Once(has_opcode(Opcode.HELLO), faults.refuse(Code.AUTH_FAILED)))
+            refusal = Once(has_opcode(Opcode.HELLO), faults.refuse(Code.AUTH_FAILED))
+            trial.inject(refusal)
             trial.proxy.cut()
         await calls.wait(*calls.open)
         trial.proxy.faults.remove(refusal)

@@ -34,7 +34,8 @@ async def applied(trial: Trial) -> None:
             if response.kind == Kind.TXN and not response.code:
                 outcome = TxnResponse.FromString(response.body)
                 outcome.ClearField("responses")
-                response.code, response.body = Code.APPLIED, outcome.SerializeToString()
+                response.code = Code.APPLIED
+                response.body = outcome.SerializeToString()
 
     trial.inject(when(is_response(Kind.TXN), keep_outcome))
     await trial.connect(Rule.BRANCH)

@@ -71,7 +71,8 @@ class Calls:
 
     def start_random(self, hurried_share: float) -> Call:
         """Starts a call, perhaps with faults. It has a short deadline with this probability."""
-        random, call = self.random, self._draw()
+        random = self.random
+        call = self._draw()
         if self.trial.adapter.has("deadline"):
             call.may_give_up = random.random() < hurried_share
             call.fields["timeout_ms"] = (
@@ -86,9 +87,11 @@ class Calls:
         return self._start(Call("put", put, tag, [put], self.history.acknowledged, may_give_up))
 
     def _draw(self) -> Call:
-        random, history, since = self.random, self.history, self.history.acknowledged
+        random, history = self.random, self.history
+        since = self.history.acknowledged
         (op,) = random.choices(list(self.ops), list(self.ops.values()))
-        key, tag = random.choice(history.keys), b"<%d>" % len(self.writes)
+        key = random.choice(history.keys)
+        tag = b"<%d>" % len(self.writes)
         fields: dict[str, Any]
         if op == "get":
             return Call(op, {"key": key}, key, [], since)
@@ -168,7 +171,9 @@ class Calls:
 
     def _condition_held(self, call: Call, wrote: bool) -> bool:
         """Whether a transaction's key had its version at the revision that the reply names."""
-        revision = (call.reply.get("revision") or 0) - wrote
+        revision = call.reply.get("revision") or 0
+        if wrote:       # The condition saw the state before the write.
+            revision -= 1
         if not call.since <= revision <= self.history.revision:
             raise self.violation(call, Rule.RESPONSE, "the revision of the transaction")
         kv = self.history.states_since(revision)[0].get(call.fields["key"])
@@ -186,11 +191,13 @@ class Calls:
             attempts = self.network.attempts[call.label]
             if any(RangeRequest.FromString(one.body).serializable for one in attempts):
                 raise self.violation(call, Rule.BODY, "a RANGE without serializable")
-            key, text = call.fields["key"], call.reply.get("value")
+            key = call.fields["key"]
+            text = call.reply.get("value")
             value = None if text is None else b64decode(text)
             right = any(value == (keys[key].value if key in keys else None) for keys in states)
         else:
-            prefix, found = call.fields["prefix"], list(map(b64decode, call.reply.get("keys", ())))
+            prefix = call.fields["prefix"]
+            found = list(map(b64decode, call.reply.get("keys", ())))
             right = any(found == sorted(key for key in keys if key.startswith(prefix))
                         for keys in reversed(states))
         if not right or "error" in call.reply:

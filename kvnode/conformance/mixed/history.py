@@ -32,7 +32,8 @@ class History:
         self.acknowledged = self.revision
 
     def _add(self, event: Event) -> None:
-        kv, keys = event.kv, dict(self._states[self.revision])
+        kv = event.kv
+        keys = dict(self._states[self.revision])
         if event.type == "PUT":
             keys[kv.key] = kv
             self.by_value[kv.value].append(kv)

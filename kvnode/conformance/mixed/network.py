@@ -41,9 +41,10 @@ def label_of(request: Request) -> Label:
 class Step(NamedTuple):
     """One fault of a script. `act` gets the message, the item in it, and `code`."""
 
-    on_request: bool
     act: Callable[[Message, Request | Response, int], None]
     code: int = 0
+    on_request: bool = False
+    """Whether it hits the request. Otherwise it hits the response."""
 
 
 class Network:
@@ -68,24 +69,25 @@ class Network:
         self.scripts[label] = deque(
             self._draw(random, label, write, waits) for _ in range(random.randint(1, 3)))
         if isinstance(label, bytes) and random.random() < 0.4:
-            self.scripts[label][-1] = Step(True, self._refuse, random.choice(REFUSALS))
+            self.scripts[label][-1] = Step(self._refuse, random.choice(REFUSALS), on_request=True)
 
     def _draw(self, random: Random, label: Label, write: bool, waits: bool) -> Step:
         again, maybe = random.choice(sorted(AGAIN)), random.choice(sorted(MAYBE & AGAIN))
         weights = {
-            Step(True, self._cut): 4, Step(False, self._cut): 8, Step(False, self._freeze): 1,
-            Step(False, self._cut_twice, random.choice([0, again])): 3,
-            Step(False, self._leave): 2, Step(False, self._end_with_error, maybe): 2,
+            Step(self._cut, on_request=True): 4, Step(self._cut): 8, Step(self._freeze): 1,
+            Step(self._cut_twice, random.choice([0, again])): 3,
+            Step(self._leave): 2, Step(self._end_with_error, maybe): 2,
         }
         if label == Kind.WATCH:
-            weights[Step(False, self._end_stream, random.choice([Code.NO_LEADER, maybe]))] = 10
+            weights[Step(self._end_stream, random.choice([Code.NO_LEADER, maybe]))] = 10
         else:
-            weights |= {Step(True, self._refuse, again): 8, Step(False, self._refuse, maybe): 6}
+            weights[Step(self._refuse, again, on_request=True)] = 8
+            weights[Step(self._refuse, maybe)] = 6
         if write:
-            weights[Step(True, self._evict)] = 2
-            weights[Step(False, self._refuse, random.choice(sorted(MAYBE - AGAIN)))] = 2
+            weights[Step(self._evict, on_request=True)] = 2
+            weights[Step(self._refuse, random.choice(sorted(MAYBE - AGAIN)))] = 2
         if write and waits:     # Without a caller, nothing would notice that the credit stays used.
-            weights[Step(False, self._remove)] = 1
+            weights[Step(self._remove)] = 1
         return random.choices(list(weights), list(weights.values()))[0]
 
     def start_round(self) -> None:
@@ -186,7 +188,10 @@ class Network:
         """Lets nothing pass from this item on. Of a split message, the first part still arrives."""
         if isinstance(item, Response):
             responses = message.frame.responses
-            if passing := responses[: responses.index(item) + bool(item.state & State.PART)]:
+            end = responses.index(item)
+            if item.state & State.PART:
+                end += 1
+            if passing := responses[:end]:
                 message.connection.deliver(Frame(Opcode.RESPONSES, responses=passing))
         self._frozen.add(message.connection)
         faults.drop(message)
