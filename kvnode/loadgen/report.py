@@ -48,8 +48,9 @@ def _chart(title: str, x_axis: Mapping[str, Any], y_axis: Mapping[str, Any]) -> 
     return go.Figure(layout={
         "title": {"text": title, "font_size": 15, "x": 0.02}, "xaxis": x_axis, "yaxis": y_axis,
         "template": "plotly_white", "height": 320, "showlegend": True,
-        "legend": {"orientation": "h", "y": 1, "yanchor": "bottom"},
-        "margin": {"l": 55, "r": 15, "t": 70, "b": 45}})
+        # Below the axis, a legend of several rows makes room for itself, and covers nothing.
+        "legend": {"orientation": "h", "yref": "container", "y": 0, "yanchor": "bottom"},
+        "margin": {"l": 55, "r": 15, "t": 45, "b": 45}})
 
 
 def _by_percentile(case: Case, colours: Mapping[str, str]) -> go.Figure:
@@ -74,10 +75,11 @@ def _over_time(case: Case, colours: Mapping[str, str]) -> list[go.Figure]:
     length = max(one.operations[ALL].seconds
                  for measurements in case.measurements.values() for one in measurements)
     for target, measurements in case.measurements.items():
+        legend_has_errors = False
         for number, measurement in enumerate(measurements):
             start, points = number * length, measurement.series
             line = {"x": [start + point.seconds for point in points], "name": escape(target),
-                    "legendgroup": target, "showlegend": not number, "line_color": colours[target],
+                    "legendgroup": target, "showlegend": number == 0, "line_color": colours[target],
                     "mode": "lines+markers", "marker_size": 3}
             rates.add_scatter(y=[point.rate for point in points], **line)
             tails.add_scatter(y=[point.p99 and point.p99 * 1000 for point in points], **line)
@@ -86,7 +88,9 @@ def _over_time(case: Case, colours: Mapping[str, str]) -> list[go.Figure]:
                     x=[start + point.seconds for point in failed],
                     y=[point.rate for point in failed], name=f"errors of {escape(target)}",
                     text=[f"{point.errors:,} errors" for point in failed], mode="markers",
-                    marker={"symbol": "x", "color": "crimson", "size": 9})
+                    marker={"symbol": "x", "color": "crimson", "size": 9},
+                    legendgroup=f"errors of {target}", showlegend=not legend_has_errors)
+                legend_has_errors = True
             for at, seconds in measurement.gaps:
                 rates.add_shape(
                     type="rect", x0=start + at, x1=start + at + seconds, yref="paper", y0=0, y1=1,

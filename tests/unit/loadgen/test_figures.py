@@ -11,8 +11,8 @@ from kvnode._core.loadgen.tally import SAMPLE
 from kvnode.base.errors import ConfigError
 from kvnode.loadgen.objectives import misses, parse_objectives
 from kvnode.loadgen.recorder import POINTS_MAX, Recorder
-from kvnode.loadgen.report import render
-from kvnode.loadgen.results import ALL, Case, Measurement, Run, new_histogram
+from kvnode.loadgen.report import _over_time, render
+from kvnode.loadgen.results import ALL, Case, Measurement, Point, Run, new_histogram
 from kvnode.loadgen.runner import Search
 from kvnode.loadgen.summary import conclusions, failures, notes, ratios, spread, tables
 from kvnode.loadgen.terminal import print_run
@@ -154,6 +154,16 @@ def test_a_narrow_terminal_shows_each_figure(
 @pytest.mark.slow(seconds=20)
 def test_the_report_tells_the_break_between_rounds_from_an_outage() -> None:
     assert render(run_of(measurement([100]), measurement([100]))).count("round 2") == 2
+
+
+@pytest.mark.slow(seconds=5)
+def test_the_legend_names_the_errors_of_a_target_once() -> None:
+    rounds = [measurement([100]) for _ in range(3)]
+    for errors, one in enumerate(rounds):       # the first round has none
+        one.series = [Point(seconds=1, rate=10, p99=0.1, errors=errors)]
+    rates, _ = _over_time(Case(PUT, {"a": rounds, "b": rounds}), {"a": "red", "b": "blue"})
+    legend = [trace.name for trace in rates.data if trace.showlegend is not False]
+    assert legend == ["a", "errors of a", "b", "errors of b"]
 
 
 @pytest.mark.parametrize("text", ["p99", "p99<10", "p999<1s", "errors<1", "get:p99<1s", "fast"])
