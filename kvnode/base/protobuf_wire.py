@@ -38,6 +38,7 @@ class MessageType:
 
     def __init__(self, /, **numbers: int) -> None:
         self.numbers = numbers
+        self.names = {number: name for name, number in numbers.items()}
 
     def encode(self, /, **values: int | bytes | str | Sequence[bytes | str] | None) -> bytes:
         """Encodes fields in the order of the arguments. Errors: KeyError for an unknown name.

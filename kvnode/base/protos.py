@@ -60,6 +60,8 @@ AuthRoleRevokePermissionRequest = MessageType(role=1, key=2, range_end=3)
 
 # --- auth.proto -----------------------------------------------------------------------------------
 
+User = MessageType(name=1, password=2, roles=3, options=4)
+Role = MessageType(name=1, keyPermission=2)
 UserAddOptions = MessageType(no_password=1)
 Permission = MessageType(permType=1, key=2, range_end=3)
 

@@ -31,6 +31,7 @@ from kvnode._core.bytes.crc32c import crc32c
 from kvnode._core.codec.messages import decode_fields
 from kvnode._core.etcd_files.bolt_reader import BoltReader
 from kvnode.base.errors import CallerError, CorruptionError
+from kvnode.base.protobuf_wire import MessageType
 from kvnode.etcd_files.buckets import decode_member, read_members
 from kvnode.etcd_files.wal import Entry, read_log, split
 from kvnode.net.members import Member
@@ -40,6 +41,13 @@ _SNAPSHOT = re.compile(r"[0-9a-f]{16}-([0-9a-f]{16})\.snap")
 _ATTRIBUTES = re.compile(rb"/0/members/([0-9a-f]{1,16})/attributes")
 _REMOVE, _UPDATE, _ADD_LEARNER = 1, 2, 3
 _MALFORMED = ValueError, KeyError, TypeError, AttributeError, RecursionError
+
+_V2_REQUEST = MessageType(method=2, path=3, value=4)        # etcdserverpb.Request
+_CONF_CHANGE = MessageType(type=2, node_id=3, context=4)    # raftpb.ConfChange
+_SNAPSHOT_FILE = MessageType(crc=1, data=2)                 # snappb.Snapshot
+_RAFT_SNAPSHOT = MessageType(data=1, metadata=2)            # raftpb.Snapshot
+_SNAPSHOT_METADATA = MessageType(conf_state=1)              # raftpb.SnapshotMetadata
+_CONF_STATE = MessageType(voters=1, learners=2)             # raftpb.ConfState
 
 
 @dataclass
@@ -72,17 +80,17 @@ class Members:
                               "not support; start etcd once more, stop it, and try again")
 
     def _publish(self, entry: Entry) -> None:
-        """Applies a v2 request {method = 2, path = 3, value = 4} that names a member."""
-        _, strings = split(entry.data)
-        path = _ATTRIBUTES.fullmatch(strings[3]) if strings[2] == b"PUT" else None
+        """Applies a v2 request that names a member."""
+        _, strings = split(entry.data, _V2_REQUEST)
+        path = _ATTRIBUTES.fullmatch(strings["path"]) if strings["method"] == b"PUT" else None
         if path and (known := self.rows.get(int(path[1], 16))):
-            row = _member_of(known.id, strings[4])
+            row = _member_of(known.id, strings["value"])
             self.rows[row.id] = known._replace(name=row.name, client_urls=row.client_urls)
 
     def _change(self, entry: Entry, ever_added: set[int] | None) -> None:
-        """Applies a raftpb.ConfChange {type = 2, node = 3, context = 4}."""
-        numbers, strings = split(entry.data)
-        number, kind, context = numbers[3], numbers[2], strings[4]
+        """Applies a raftpb.ConfChange."""
+        numbers, strings = split(entry.data, _CONF_CHANGE)
+        number, kind, context = numbers["node_id"], numbers["type"], strings["context"]
         known = self.rows.get(number)
         if kind == _REMOVE:
             if self.rows.pop(number, None):
@@ -158,13 +166,13 @@ def _children(node: Any, *path: str) -> dict[str, Any]:
 
 
 def _read_snapshot(path: Path) -> Members:
-    numbers, outer = split(path.read_bytes())
-    if crc32c(outer[2]) != numbers[1]:
+    numbers, outer = split(path.read_bytes(), _SNAPSHOT_FILE)
+    if crc32c(outer["data"]) != numbers["crc"]:
         raise CorruptionError("the snapshot is damaged", str(path))
-    _, snapshot = split(outer[2])
+    _, snapshot = split(outer["data"], _RAFT_SNAPSHOT)
     members = Members()
     try:
-        root = json.loads(snapshot[1])["Root"]
+        root = json.loads(snapshot["data"])["Root"]
         for name, node in _children(root, "0", "members").items():
             row = _member_of(int(name, 16), *(one["Value"] for one in _children(node).values()))
             members.rows[row.id] = row
@@ -172,6 +180,9 @@ def _read_snapshot(path: Path) -> Members:
             members.removed.add(_member_of(int(name, 16)).id)
     except _MALFORMED as error:
         raise CorruptionError(f"the v2 store is malformed ({error})", str(path)) from None
-    roles = decode_fields(split(snapshot[2])[1][1], CorruptionError)
-    members.set_roles(*([value for tag, value in roles if tag == role] for role in (1, 2)))
+    _, metadata = split(snapshot["metadata"], _SNAPSHOT_METADATA)
+    roles = decode_fields(metadata["conf_state"], CorruptionError)
+    members.set_roles(
+        voters=[id for number, id in roles if number == _CONF_STATE.numbers["voters"]],
+        learners=[id for number, id in roles if number == _CONF_STATE.numbers["learners"]])
     return members

@@ -14,12 +14,14 @@ from typing import Any
 
 from kvnode._core.auth.records import ROLE, USER
 from kvnode._core.codec.envelope import build_batch
+from kvnode._core.codec.messages import decode_fields
 from kvnode._core.state.machine import Machine
 from kvnode._core.storage.store import Store
 from kvnode._core.storage.store_txn import TREE_AUTH, TREE_META, ReadTxn
 from kvnode.base.codes import Kind
 from kvnode.base.errors import CorruptionError
 from kvnode.base.limits import RESTORED_COUNTER_MAX
+from kvnode.base.protobuf_wire import MessageType
 from kvnode.etcd_files.buckets import check_record
 from kvnode.etcd_files.wal import Entry, split
 from kvnode.proto import auth_pb2 as authpb
@@ -27,6 +29,7 @@ from kvnode.proto import kvnodepb_pb2 as kvnodepb
 
 _HEAD = struct.Struct("<QQII")
 _HEADER = 100
+_REQUEST_HEADER = MessageType(username=2, auth_revision=3)      # etcdserverpb.RequestHeader
 _V2_METHOD = 2      # a request of the v2 API has this field, and its other fields mean other things
 _SESSION = 1
 
@@ -77,20 +80,21 @@ def replay(machine: Machine, store: Store, entries: Iterable[Entry]) -> None:
 
 def _groups(store: Store, entry: Entry) -> list[dict[str, Any]]:
     """Returns the entry's request as a single group, or no group if it changes nothing."""
-    _, found = split(entry.data)
+    found = {number: value for number, value in decode_fields(entry.data, CorruptionError)
+             if isinstance(value, bytes)}
     number = next((number for number in found if number in KINDS), 0)
     if not number or _V2_METHOD in found:
         return []
     wanted = [(KINDS[number], found[number])]
     if KINDS[number] in _UNCHECKED:
         return [{"requests": wanted}]
-    revision, names = split(found[_HEADER])
+    numbers, strings = split(found.get(_HEADER, b""), _REQUEST_HEADER)
     user = 0
-    if name := names[2]:
+    if name := strings["username"]:
         with ReadTxn(store) as txn:
             epoch = int.from_bytes((txn.get(TREE_META, b"rev") or b"")[8:16], "little")
             user = int.from_bytes((txn.get(TREE_AUTH, b"u" + name) or b"")[:4], "little")
-        if epoch & 1 and (not user or (number < _ADMIN and revision[3] < epoch >> 1)):
+        if epoch & 1 and (not user or (number < _ADMIN and numbers["auth_revision"] < epoch >> 1)):
             return []       # etcd refuses a deleted user or an old auth revision
     return [{
         "session": _SESSION, "sequence": entry.position, "lowest": entry.position, "user": user,

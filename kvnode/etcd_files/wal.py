@@ -32,24 +32,35 @@ from typing import NamedTuple
 from kvnode._core.bytes.crc32c import crc32c
 from kvnode._core.codec.messages import decode_fields
 from kvnode.base.errors import CorruptionError
+from kvnode.base.protobuf_wire import MessageType
 
 _NAME = re.compile(r"([0-9a-f]{16})-([0-9a-f]{16})\.wal")
 _SECTOR_BYTES = 512
 _METADATA, _ENTRY, _CRC, _SNAPSHOT = 1, 2, 4, 5
+_RECORD = MessageType(type=1, crc=2, data=3)                    # walpb.Record
+_CONTENTS = {
+    _METADATA: MessageType(node_id=1, cluster_id=2),            # etcdserverpb.Metadata
+    _ENTRY: MessageType(type=1, term=2, index=3, data=4),       # raftpb.Entry
+    _SNAPSHOT: MessageType(index=1, term=2),                    # walpb.Snapshot
+}
+"""The data of each type of record that we read."""
 
 
-def split(message: bytes) -> tuple[dict[int, int], dict[int, bytes]]:
-    """Returns a message's integer fields and its bytes fields, each by field number.
+def split(message: bytes, message_type: MessageType) -> tuple[dict[str, int], dict[str, bytes]]:
+    """Returns a message's integer fields and its bytes fields, each by name.
 
     Missing fields read as 0 or b"", and the last occurrence wins. Errors: CorruptionError.
     """
-    numbers: dict[int, int] = defaultdict(int)
-    strings: dict[int, bytes] = defaultdict(bytes)
+    numbers: dict[str, int] = defaultdict(int)
+    strings: dict[str, bytes] = defaultdict(bytes)
     for number, value in decode_fields(message, CorruptionError):
+        name = message_type.names.get(number)
+        if name is None:
+            continue
         if isinstance(value, int):
-            numbers[number] = value
+            numbers[name] = value
         else:
-            strings[number] = value
+            strings[name] = value
     return numbers, strings
 
 
@@ -119,24 +130,24 @@ def _read_segment(
     """Adds a segment's records to `log` and returns the running CRC."""
     for kind, data, sum_ in _records(path, crc, last):
         crc = sum_
-        if kind not in (_METADATA, _ENTRY, _SNAPSHOT):
+        if kind not in _CONTENTS:
             continue
-        numbers, strings = split(data)
+        numbers, strings = split(data, _CONTENTS[kind])
         if kind == _METADATA:
-            log.member, log.cluster = numbers[1], numbers[2]
+            log.member, log.cluster = numbers["node_id"], numbers["cluster_id"]
         elif kind == _SNAPSHOT:
-            if numbers[1] <= after:
-                log.note_snapshot(numbers[1], numbers[2])
-        elif (index := numbers[3]) > after:
+            if numbers["index"] <= after:
+                log.note_snapshot(numbers["index"], numbers["term"])
+        elif (index := numbers["index"]) > after:
             place = index - after - 1
             if place > len(log.entries):
                 raise CorruptionError(f"entries before {index} are missing", str(path))
             del log.entries[place:]
-            entry = Entry(index, numbers[2], numbers[1], strings[4])
+            entry = Entry(index, numbers["term"], numbers["type"], strings["data"])
             log.entries.append(entry if wanted(entry) else entry._replace(data=b""))
         else:
             log.entries.clear()      # invariant 1 also holds for an entry that is already applied
-            log.terms[index] = numbers[2]
+            log.terms[index] = numbers["term"]
     return crc
 
 
@@ -155,8 +166,8 @@ def _records(path: Path, crc: int, last: bool) -> Iterator[tuple[int, bytes, int
         try:
             if end + padding > len(content):
                 raise CorruptionError("the record is truncated", str(path), at)
-            numbers, strings = split(record)
-            kind, sum_, data = numbers[1], numbers[2], strings[3]
+            numbers, strings = split(record, _RECORD)
+            kind, sum_, data = numbers["type"], numbers["crc"], strings["data"]
             if kind == _CRC:
                 if crc and sum_ != crc:
                     raise CorruptionError("the segment does not follow the previous one", str(path))

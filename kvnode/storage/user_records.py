@@ -12,6 +12,7 @@ from collections.abc import Iterable, Iterator
 
 from kvnode._core.auth.records import NEXT, NUMBER, OLDEST, ROLE, TOKEN, USER
 from kvnode._core.codec.messages import decode_fields
+from kvnode.base import protos
 from kvnode.base.errors import DecodeError
 
 ROOT = b"root"
@@ -49,21 +50,21 @@ class UserRecords:
 
     def _user(self, name: bytes, value: bytes) -> Iterator[str]:
         found = decode_fields(value[4:])
-        if (1, name) not in found:
+        if (protos.User.numbers["name"], name) not in found:
             yield "the record belongs to another user"
         if self.of[NUMBER].get(value[3::-1], b"")[4:] != name:
             yield "the user's number does not refer back to this user"
         for field, role in found:
-            if field == 3 and role != ROOT and role not in self.of[ROLE]:
+            if field == protos.User.numbers["roles"] and role != ROOT and role not in self.of[ROLE]:
                 yield f"the user has the role {role!r}, which is missing"
 
     def _role(self, name: bytes, value: bytes) -> Iterator[str]:
         found = decode_fields(value)
-        if (1, name) not in found:
+        if (protos.Role.numbers["name"], name) not in found:
             yield "the record belongs to another role"
         for field, permission in found:
-            if (field == 2 and isinstance(permission, bytes)
-                    and not dict(decode_fields(permission)).get(2)):
+            if (field == protos.Role.numbers["keyPermission"] and isinstance(permission, bytes)
+                    and not dict(decode_fields(permission)).get(protos.Permission.numbers["key"])):
                 yield "a permission has no key"
 
     def _numbers(self) -> Iterator[tuple[bytes, str]]:

@@ -12,6 +12,7 @@ import logging
 from contextlib import suppress
 
 from kvnode._core.codec.messages import decode_fields
+from kvnode.base import protos
 from kvnode.base.authors import ADDRESS, CERTIFICATE, USER
 from kvnode.base.codes import USER_NODE, Kind
 from kvnode.base.errors import DecodeError
@@ -52,12 +53,9 @@ def log_request(index: int, kind: int, body: bytes, user: int, name: bytes, orig
         parts = decode_fields(body)
         fields |= _texts(parts, dict(enumerate(names, 1)))
         if kind == Kind.COMPACT:
-            fields["revision"] = _number(parts)
+            fields["revision"] = _number(parts, protos.CompactionRequest.numbers["revision"])
         elif kind == Kind.ROLE_GRANT_PERMISSION:
-            permission = decode_fields(b"".join(
-                value for number, value in parts if number == 2 and isinstance(value, bytes)))
-            fields["permission"] = _ACCESS.get(_number(permission), "unknown")
-            fields |= _texts(permission, {2: "key", 3: "range-end"})
+            fields |= _permission_fields(parts)
     fields |= _AUTOMATIC if user == USER_NODE else _author_fields(USER + name if name else origin)
     if name and origin:
         fields["via"] = log_text(origin[1:])
@@ -98,7 +96,17 @@ def _texts(parts: list[tuple[int, int | bytes]], names: dict[int, str]) -> Field
             if number in names and isinstance(value, bytes)}
 
 
-def _number(parts: list[tuple[int, int | bytes]]) -> int:
-    """Returns field 1. As in protobuf, the last one counts."""
+def _permission_fields(request: list[tuple[int, int | bytes]]) -> Fields:
+    """As in protobuf, a permission that is given several times is merged."""
+    wanted = protos.AuthRoleGrantPermissionRequest.numbers["perm"]
+    permission = decode_fields(b"".join(
+        value for number, value in request if number == wanted and isinstance(value, bytes)))
+    numbers = protos.Permission.numbers
+    return {"permission": _ACCESS.get(_number(permission, numbers["permType"]), "unknown"),
+            **_texts(permission, {numbers["key"]: "key", numbers["range_end"]: "range-end"})}
+
+
+def _number(parts: list[tuple[int, int | bytes]], wanted: int) -> int:
+    """Returns an integer field. As in protobuf, the last one counts."""
     return next((value for number, value in reversed(parts)
-                 if number == 1 and isinstance(value, int)), 0)
+                 if number == wanted and isinstance(value, int)), 0)
