@@ -223,7 +223,6 @@ class Archiver:
 
     async def _maybe_take_snapshot(self, client: Client) -> None:
         status = await in_thread(client.auth_status)
-        # One number for both, so that a change of either makes a snapshot due.
         users = status.auth_revision << 1 | status.enabled
         if self._snapshot and self._is_due(users):
             await self._find_snapshot()     # Another archiver may have taken it.

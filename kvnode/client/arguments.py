@@ -213,12 +213,13 @@ def argument_checker(function: Any) -> Callable[[tuple[Any, ...], dict[str, Any]
               for name, annotation in function.__annotations__.items() if name != "return"}
     count = code.co_argcount
     positional = code.co_varnames[:count]
+    # The name of *args, if there is one, follows those of the keyword-only parameters.
     rest = code.co_varnames[count + code.co_kwonlyargcount] if code.co_flags & CO_VARARGS else ""
 
     @lru_cache
     def steps(given: int) -> list[tuple[int, str, Check]]:
         # Python itself reports unknown and surplus arguments.
-        names = [*positional, *[rest] * given][:given]
+        names = [positional[index] if index < count else rest for index in range(given)]
         return [(index, name, checks[name]) for index, name in enumerate(names) if name in checks]
 
     def check(args: tuple[Any, ...], kwargs: dict[str, Any]) -> list[Any]:

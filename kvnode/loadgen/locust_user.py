@@ -56,18 +56,18 @@ class _Reporter(Observer):
             return
         waits = defaultdict[int, list[float]](list)
         for index, (_, latency_ns, number, keys) in enumerate(samples.tolist()):
-            if keys < 0:
+            if keys < 0:        # -N stands for N requests without a response
                 waits[number] += [latency_ns / 1e6] * -keys
             else:
                 self.fire(
                     recorder.names[number], latency_ns / 1e6 if latency_ns >= 0 else None, keys)
-            if not index % SAMPLES_PER_YIELD:
+            if index % SAMPLES_PER_YIELD == 0:
                 gevent.sleep()      # lets the worker send its heartbeats
         for (number, text), count in errors.items():
             for index in range(count):
                 ms = waits[number].pop() if text.startswith(UNANSWERED) and waits[number] else None
                 self.fire(recorder.names[number], ms, error=text)
-                if not index % SAMPLES_PER_YIELD:
+                if index % SAMPLES_PER_YIELD == 0:
                     gevent.sleep()
 
     def fire(self, name: str, ms: float | None = None, keys: int = 0, error: str = "") -> None:
@@ -145,7 +145,7 @@ def _finish_before_quitting(environment: Environment, **_: object) -> None:
         assert isinstance(runner, MasterRunner)
         finished.clear()
         runner.send_message(FINISH)
-        with gevent.Timeout(FINISH_SECONDS, False):
+        with gevent.Timeout(FINISH_SECONDS, exception=False):
             while {worker.id for worker in runner.clients.running} - finished:
                 gevent.sleep(0.1)
 

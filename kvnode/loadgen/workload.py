@@ -263,7 +263,7 @@ def _check(workload: Workload) -> None:
         if problem := _problem(operation, workload.keys[operation.keys]):
             raise ValueError(f"operations.{name}: {problem}")
     for name, keys in workload.keys.items():
-        if keys.value_sizes[1] > REQUEST_BYTES_MAX:
+        if max(keys.value_sizes) > REQUEST_BYTES_MAX:
             raise ValueError(f"keys.{name}: `value_size` is above {REQUEST_BYTES_MAX // MIB} MiB")
     if all(operation.kind == "compact" for operation in workload.operations.values()):
         raise ValueError("it needs an operation besides `compact`")
@@ -289,6 +289,6 @@ def _problem(operation: Operation, keys: KeyShape) -> str:
         return "a compaction needs `every`"
     if operation.kind == "keep-alive" and not keys.leases:
         return f"keys.{operation.keys} has no `leases` to keep alive"
-    if operation.txn_ops * (keys.key_size + keys.value_sizes[1]) > REQUEST_BYTES_MAX:
+    if operation.txn_ops * (keys.key_size + max(keys.value_sizes)) > REQUEST_BYTES_MAX:
         return f"a request would be larger than {REQUEST_BYTES_MAX // MIB} MiB"
     return ""
