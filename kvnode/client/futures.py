@@ -4,9 +4,11 @@ from __future__ import annotations
 
 import asyncio
 from collections import deque
-from typing import Any
+from typing import Any, Final
 
-_DEADLINE, _FUTURE = 0, 1       # Every call makes such a pair, and a NamedTuple is slower to make.
+# The parts of an item in the queue. Every call makes one, and a NamedTuple is slower to make.
+_DEADLINE: Final = 0
+_FUTURE: Final = 1
 
 
 class Deadlines:
