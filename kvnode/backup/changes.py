@@ -31,9 +31,9 @@ from kvnode._core.codec.changes import whole_fields_size
 from kvnode.backup.archive import TIMELINE, Archive
 from kvnode.backup.packing import SUFFIX
 from kvnode.backup.storage import Storage
+from kvnode.base import protos
 from kvnode.base.errors import CorruptionError, DecodeError, require_format
 from kvnode.base.limits import CLOCK_STEP_MS_MAX
-from kvnode.client.messages import message
 from kvnode.client.results import Event, GrantResult, Result
 
 ROOT = "changes"
@@ -56,6 +56,11 @@ class ChangeFile(NamedTuple):
     fingerprint: int
     name: str = ""
     size: int = 0
+
+    @property
+    def is_stored(self) -> bool:
+        """False for the placeholder that stands for the tail of a new timeline."""
+        return bool(self.name)
 
     @property
     def is_empty(self) -> bool:
@@ -175,7 +180,9 @@ def last_file(storage: Storage, timeline: str, reached: int = 0) -> ChangeFile |
     reached: a revision that the timeline probably has. It shortens the listing.
     """
     tail = tail_of(_scan_both(storage, timeline, reached))
-    return last_file(storage, timeline) if reached and not tail else tail
+    if tail is None and reached:        # The timeline ends earlier, so list all of it.
+        return last_file(storage, timeline)
+    return tail
 
 
 def tail_of(files: Iterable[ChangeFile]) -> ChangeFile | None:
@@ -214,7 +221,7 @@ class _Head(Result):
     leases: list[GrantResult]
 
 
-class _Events(Result, numbers=(11,)):
+class _Events(Result, numbers={"events": 11}):
     events: list[Event]
 
 
@@ -240,8 +247,8 @@ class Changes(NamedTuple):
 
 def encode_changes(file: ChangeFile, events: bytes, leases: Mapping[int, int]) -> bytes:
     """Returns the data of a small file. `events` come from a ChangeBuffer."""
-    grants = [message(None, id, ttl) for id, ttl in leases.items()]
-    return message(FORMAT, file.label(), grants) + events
+    grants = [protos.LeaseGrantResponse.encode(ID=id, TTL=ttl) for id, ttl in leases.items()]
+    return _Head._message_type.encode(format=FORMAT, label=file.label(), leases=grants) + events
 
 
 def write_changes(
@@ -257,7 +264,8 @@ def write_changes(
 
 def decode_changes(archive: Archive, file: ChangeFile, stored: bytes) -> Changes:
     """Checks and unpacks the stored bytes of a small file. Errors: those of `decode_pieces`."""
-    data, leases = io.BytesIO(), {}
+    data = io.BytesIO()
+    leases = {}
     for piece in decode_pieces(archive, file, stored):
         data.write(piece.data)
         leases.update(piece.leases)
@@ -269,7 +277,8 @@ def decode_pieces(archive: Archive, file: ChangeFile, stored: bytes) -> Iterator
 
     Errors: CorruptionError, NewerFormatError, NoKeyError.
     """
-    pending, is_first = bytearray(), True
+    pending = bytearray()
+    is_first = True
     try:
         for unpacked in archive.files.unpack(file.name, stored, DATA_BYTES_MAX):
             pending += unpacked

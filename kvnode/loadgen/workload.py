@@ -117,8 +117,12 @@ class Workload(Struct, forbid_unknown_fields=True, kw_only=True):
     @property
     def names(self) -> list[str]:
         """The names of everything that is measured, in the order of their numbers."""
-        asks = any(one.progress_every for one in self.watchers)
-        return [*self.operations, *[WATCH] * bool(self.watchers), *[PROGRESS] * asks]
+        names = list(self.operations)
+        if self.watchers:
+            names.append(WATCH)
+        if any(one.progress_every for one in self.watchers):
+            names.append(PROGRESS)
+        return names
 
 
 READS = ("range", "list", "count", "read-modify-write")
@@ -259,7 +263,7 @@ def _check(workload: Workload) -> None:
         if problem := _problem(operation, workload.keys[operation.keys]):
             raise ValueError(f"operations.{name}: {problem}")
     for name, keys in workload.keys.items():
-        if keys.value_sizes[1] > REQUEST_BYTES_MAX:
+        if max(keys.value_sizes) > REQUEST_BYTES_MAX:
             raise ValueError(f"keys.{name}: `value_size` is above {REQUEST_BYTES_MAX // MIB} MiB")
     if all(operation.kind == "compact" for operation in workload.operations.values()):
         raise ValueError("it needs an operation besides `compact`")
@@ -276,7 +280,8 @@ def _problem(operation: Operation, keys: KeyShape) -> str:
     for field in msgspec.to_builtins(operation):
         if operation.kind not in _KINDS_WITH.get(field, KINDS):
             return f"`{field}` is only for the kinds {', '.join(_KINDS_WITH[field])}"
-    if (operation.weight != 1) + bool(operation.rate) + bool(operation.every) > 1:
+    given = [operation.weight != 1, bool(operation.rate), bool(operation.every)]
+    if given.count(True) > 1:
         return "give only one of `weight`, `rate` and `every`"
     if operation.clients and not operation.own_rate:
         return "`clients` needs `rate` or `every`, because the mix shares the workload's clients"
@@ -284,6 +289,6 @@ def _problem(operation: Operation, keys: KeyShape) -> str:
         return "a compaction needs `every`"
     if operation.kind == "keep-alive" and not keys.leases:
         return f"keys.{operation.keys} has no `leases` to keep alive"
-    if operation.txn_ops * (keys.key_size + keys.value_sizes[1]) > REQUEST_BYTES_MAX:
+    if operation.txn_ops * (keys.key_size + max(keys.value_sizes)) > REQUEST_BYTES_MAX:
         return f"a request would be larger than {REQUEST_BYTES_MAX // MIB} MiB"
     return ""
