@@ -45,7 +45,7 @@ from kvnode.server.consensus.applier_link import ApplierLink
 from kvnode.server.consensus.consensus import Consensus
 from kvnode.server.consensus.entry_path import EntryPath
 from kvnode.server.consensus.snapshot_transfer import Outcome, Receiver, Response, Sender
-from kvnode.server.consensus.snapshots import SnapshotTransfers
+from kvnode.server.consensus.snapshots import SnapshotTransfers, _Phase
 from kvnode.server.gateway import gateway
 from kvnode.server.gateway.open_proposals import OpenProposals
 from kvnode.server.gateway.reading import Reading
@@ -297,9 +297,10 @@ def incomplete_snapshot_accepted(patch: Patch) -> None:
         return chunk
 
     def may_step(transfers: SnapshotTransfers, message: Message) -> bool:
-        transfers.claimed = message.snapshot is not None
-        transfers.offered = message.snapshot
-        return transfers.claimed
+        transfers.claimed = message.snapshot
+        if message.snapshot is not None and transfers.phase is _Phase.IDLE:
+            transfers.phase = _Phase.OFFERED
+        return message.snapshot is not None
 
     patch.setattr(Sender, "take", take)
     patch.setattr(SnapshotTransfers, "may_step", may_step)

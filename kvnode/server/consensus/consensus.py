@@ -305,9 +305,9 @@ class Consensus:
         if self.round_delay.is_over(node.reads.narrow):
             node.send_heartbeats()
             self.take_readies()
-        if self.snapshots.installing is not None:
+        if self.snapshots.unsynced_record is not None:
             self.snapshots.on_durable(entries.durable_number)
-        if self.snapshots.claimed:
+        if self.snapshots.claimed is not None:
             self.snapshots.turn_ended()
         entries.feed_applier()
 

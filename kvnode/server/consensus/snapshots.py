@@ -21,7 +21,8 @@ from __future__ import annotations
 import logging
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, cast
+from enum import Enum, auto
+from typing import TYPE_CHECKING, NamedTuple, cast
 
 from kvnode._core.shared import connection_errors, metrics
 from kvnode._core.shared.counters import APPLIED, SharedCounters
@@ -76,6 +77,27 @@ class _File:
     used_at: float
 
 
+class _Phase(Enum):
+    """How far the installation of a received file has come.
+
+    The usual order is IDLE, OFFERED, RECORDING, INSTALLING, and IDLE again. If Raft declines the
+    file, OFFERED leads back to IDLE, or to INSTALLING if the file can repair a damaged database.
+    A process that finds an unfinished installation in the log goes from IDLE to INSTALLING.
+    """
+
+    IDLE = auto()           # nothing is being installed, so a file may be received
+    OFFERED = auto()        # Raft has the SNAPSHOT message, and decides in this turn
+    RECORDING = auto()      # the snapshot's record is in the log, but is not durable yet
+    INSTALLING = auto()     # the applier has yet to send INSTALLED
+
+
+class _Record(NamedTuple):
+    """A snapshot's record in the log."""
+
+    ready_number: int
+    snapshot_index: Index
+
+
 class _TransferMeters:
     """Updates the per-member metrics for transfers in one direction."""
 
@@ -117,32 +139,33 @@ class SnapshotTransfers:
         self.applier = applier
         self.counters = counters
         self.folder = folder
-        self.waiting: set[int] = set()
+
+        self.waiting: set[int] = set()      # members that need a file
         self.transfers: dict[int, tuple[Sender, _File]] = {}
         self.files: list[_File] = []
         self.making = 0                     # id of the file that the applier was asked to create
         self.database_bytes = 0             # about the size that this file will have
-        self.not_before = 0.0
+        self.not_before = 0.0               # when the applier may be asked for another file
         self.fed: dict[int, int] = {}       # file size for each receiver that has not caught up yet
-        self.thread: IncomingThread | None = None
-        self.receiver: Receiver | None = None
-        self.incoming = 0                   # index of the snapshot being received, or 0
-        self.claimed = False                # Raft has been given the received file
-        self.installing: tuple[int, Snapshot] | None = None
-        self.install_due = False            # waiting for the applier's INSTALLED
         self.rate = start.config.snapshot_send_rate_bytes
         self.chunk_bytes = SNAPSHOT_CHUNK_BYTES
         self.scheduled: set[int] = set()    # members with a timer for their next chunk
         self.floors: dict[int, int] = {}    # the lowest useful index for each quarantined member
-        self.offered: Snapshot | None = None    # the metadata of the claimed file
         self.sending = _TransferMeters(SEND_METERS, loop.clock_us)
+
+        self.thread: IncomingThread | None = None
+        self.receiver: Receiver | None = None
+        self.incoming_index = 0             # of the partial or complete file on disk, or 0
+        self.phase = _Phase.IDLE
+        self.claimed: Snapshot | None = None            # what this process has offered to Raft
+        self.unsynced_record: _Record | None = None     # set while RECORDING
         self.receiving = _TransferMeters(RECEIVE_METERS, loop.clock_us)
         members.handlers[PeerFrame.CHUNK] = decoding(Chunk.decode, self.on_chunk)
         members.handlers[PeerFrame.CHUNK_ACK] = decoding(ChunkAck.decode, self.on_ack)
 
     def open(self, applied: int) -> None:
         """Clean up after the previous process. `applied` is the database's index."""
-        self.incoming = self.folder.clean_up(applied)
+        self.incoming_index = self.folder.clean_up(applied)
 
     def close(self) -> None:
         """Stop the receiving thread. A partly received file stays on disk."""
@@ -192,7 +215,8 @@ class SnapshotTransfers:
     def on_made(self, payload: bytes) -> None:
         """Handle SNAPSHOT_MADE: the applier has written a file, or has failed (index 0)."""
         made = SnapshotMade.decode(payload)
-        file, index, why = made.file, made.index, made.failure.decode(errors="replace")
+        file, index = made.file, made.index
+        why = made.failure.decode(errors="replace")
         if file != self.making:
             self.folder.remove_outgoing(file)     # an earlier consensus process asked for it
             return
@@ -228,7 +252,8 @@ class SnapshotTransfers:
 
     def on_ack(self, member: int, ack: ChunkAck) -> None:
         if member in self.transfers:
-            self.transfers[member][0].on_ack(ack, self.now)
+            sender, _ = self.transfers[member]
+            sender.on_ack(ack, self.now)
             self.pump(member)
 
     def pump(self, member: int) -> None:
@@ -320,9 +345,8 @@ class SnapshotTransfers:
 
     def on_tick(self) -> None:
         """Check timeouts, and delete the files that are no longer useful."""
-        if self.incoming and self.counters.get(APPLIED) >= self.incoming and not (
-            self.claimed or self.install_due or self.applier.quarantined
-        ):
+        is_overtaken = 0 < self.incoming_index <= self.counters.get(APPLIED)
+        if is_overtaken and self.phase is _Phase.IDLE and not self.applier.quarantined:
             self.discard()
         if not (self.waiting or self.transfers or self.files):
             return
@@ -342,7 +366,7 @@ class SnapshotTransfers:
         receiver = self.start_receiver()
         self.send_acks(receiver.on_chunk(member, chunk, self.now))
         if receiver.name is not None:
-            self.incoming = receiver.name.index
+            self.incoming_index = receiver.name.index
 
     def start_receiver(self) -> Receiver:
         """Return the receiver, creating it and its disk thread on first use."""
@@ -355,19 +379,21 @@ class SnapshotTransfers:
     def wanted(self, index: int) -> bool:
         """Return whether a snapshot at `index` should be received.
 
-        None is during an installation, even one from before a restart, because a new transfer
-        deletes the file that is being installed.
+        No snapshot is wanted during an installation, even if that began before a restart. A new
+        transfer would delete the file that is being installed.
         """
-        busy = self.claimed or self.install_due or self.installing is not None
+        if self.phase is not _Phase.IDLE:
+            return False
         if self.applier.quarantined:
-            return index >= self.applier.floor and not busy
-        return index > self.node.released and not busy
+            return index >= self.applier.floor
+        return index > self.node.released
 
     def discard(self) -> None:
         """Delete a received or partial snapshot that the applied state has overtaken."""
-        receiver, applied = self.start_receiver(), self.counters.get(APPLIED)
+        receiver = self.start_receiver()
+        applied = self.counters.get(APPLIED)
         assert self.thread is not None
-        self.claimed, self.incoming = False, 0
+        self.incoming_index = 0
         receiver.release()
         self.receiving.end_all(good=False)
         self.thread.discard(max(applied, self.node.released))
@@ -380,15 +406,17 @@ class SnapshotTransfers:
             name = cast(FileName, name)
             if what == "opened":
                 self.receiving.end_all(good=False)   # this file replaces any earlier one
-                if not rest[1]:
+                received, is_complete = cast(tuple[int, bool], rest)
+                if not is_complete:
                     self.receiving.start(self.receiver.sender)
-                acks = self.receiver.on_opened(name, *rest)  # type: ignore[arg-type]
+                acks = self.receiver.on_opened(name, received, is_complete)
                 connection_errors.log.info(
                     "receiving a snapshot",
-                    extra={"fields": {"index": name.index, "bytes": name.size, "here": rest[0]}},
+                    extra={"fields": {"index": name.index, "bytes": name.size, "here": received}},
                 )
             elif what == "written":
-                acks = self.receiver.on_written(name, *rest)  # type: ignore[arg-type]
+                (received,) = cast(tuple[int], rest)
+                acks = self.receiver.on_written(name, received)
                 if at + 1 < len(events) and events[at + 1][:2] == (what, name):
                     continue   # the next acknowledgement covers this one
             elif what == "finished":
@@ -399,7 +427,8 @@ class SnapshotTransfers:
             else:
                 self.receiving.end_all(good=False)
                 acks = self.receiver.on_broken(name)
-                connection_errors.log.error("a snapshot could not be received: %s", rest[0])
+                (why,) = rest
+                connection_errors.log.error("a snapshot could not be received: %s", why)
             self.send_acks(acks)
 
     def send_acks(self, acks: list[Response]) -> None:
@@ -410,13 +439,14 @@ class SnapshotTransfers:
     def may_step(self, message: Message) -> bool:
         """Claim the file for a SNAPSHOT message. Return whether Raft may handle the message."""
         snapshot, receiver = message.snapshot, self.receiver
-        if snapshot is None or receiver is None or self.claimed:
+        if snapshot is None or receiver is None or self.claimed is not None:
             return False
         if not receiver.holds(snapshot.index, snapshot.term):
             return False
         receiver.claim()
-        self.claimed = True
-        self.offered = snapshot
+        self.claimed = snapshot
+        if self.phase is _Phase.IDLE:
+            self.phase = _Phase.OFFERED
         return True
 
     def turn_ended(self) -> None:
@@ -426,10 +456,11 @@ class SnapshotTransfers:
         Otherwise the message may be from a deposed leader, and the file is kept until the applied
         state overtakes it.
         """
-        if self.claimed and self.installing is None and not self.install_due:
-            assert self.receiver is not None and self.offered is not None
-            if not self.repair(self.offered):
-                self.claimed = False
+        if self.phase is _Phase.OFFERED:
+            assert self.receiver is not None and self.claimed is not None
+            if not self.repair(self.claimed):
+                self.phase = _Phase.IDLE
+                self.claimed = None
                 self.receiver.unclaim()
 
     def repair(self, snapshot: Snapshot) -> bool:
@@ -442,45 +473,47 @@ class SnapshotTransfers:
             or not node.log.matches(snapshot.index, snapshot.term)
         ):
             return False
-        self.install_due = True
+        self.phase = _Phase.INSTALLING
         hit("repair-install")
         applier.send(Frame.INSTALL, Install(snapshot.index, snapshot.term).encode())
         return True
 
     def save(self, number: int, snapshot: Snapshot) -> None:
         """Write the record for the snapshot of Ready `number` to the log."""
-        assert self.claimed
+        assert self.claimed is not None
         self.wal.save_snapshot(
             snapshot.index, snapshot.term, encode_configuration(snapshot.configuration),
             snapshot.configuration_index, generation_name(snapshot.index, snapshot.term),
         )
-        self.installing = number, snapshot
+        self.phase = _Phase.RECORDING
+        self.unsynced_record = _Record(number, snapshot.index)
         self.applier.installing = True
         hit("snapshot-saved")
 
     def on_durable(self, number: int) -> None:
         """Start the installation if the Readies up to `number` include the snapshot's record."""
-        if self.installing is None or self.installing[0] > number:
+        record = self.unsynced_record
+        if record is None or record.ready_number > number:
             return
-        _, snapshot = self.installing
-        self.installing = None
+        self.phase = _Phase.INSTALLING
+        self.unsynced_record = None
         self.applier.installing = False
         hit("snapshot-durable")
-        self.resume_applier(0)
-        self.applier.resume_after(snapshot.index)
+        self.resume_applier(applied=0)
+        self.applier.resume_after(record.snapshot_index)
 
     def resume_applier(self, applied: int) -> int:
         """Send INSTALL if the applier lacks the log's snapshot. Return the index it resumes at."""
         state = self.wal.state
         if state.snapshot_index <= applied:
-            if self.install_due:
+            if self.phase is _Phase.INSTALLING:
                 self.installed()    # the applier exited before it could send INSTALLED
             return applied
         position = state.snapshot_index, state.snapshot_term
         if self.applier.quarantined and not self.folder.is_ready(*position):
             self.installed()    # the file is gone, so the leader will send another
-        elif self.installing is None:
-            self.install_due = True
+        elif self.phase is not _Phase.RECORDING:
+            self.phase = _Phase.INSTALLING
             if self.applier.send(Frame.INSTALL, Install(*position).encode()):
                 hit("snapshot-install")
         return state.snapshot_index
@@ -492,10 +525,11 @@ class SnapshotTransfers:
 
     def installed(self) -> None:
         """End the installation, so that another file can be received."""
-        self.install_due = False
-        self.incoming = 0
-        if self.claimed:
+        if self.phase is not _Phase.RECORDING:      # only `on_durable` ends that phase
+            self.phase = _Phase.IDLE
+        self.incoming_index = 0
+        if self.claimed is not None:
             assert self.receiver is not None and self.thread is not None
-            self.claimed = False
+            self.claimed = None
             self.receiver.release()
             self.thread.forget()
