@@ -29,6 +29,7 @@ from collections.abc import Iterable
 
 from google.protobuf.message import DecodeError
 
+from kvnode._core.auth.records import NEXT, NUMBER, ROLE, USER
 from kvnode._core.etcd_files.bolt_reader import BoltReader
 from kvnode._core.etcd_files.history_filter import HistoryFilter
 from kvnode._core.etcd_files.importer import Importer
@@ -50,8 +51,11 @@ from kvnode.proto import rpc_pb2 as rpcpb
 from kvnode.state.members import MemberTable
 from kvnode.state.quota import ALARM, decode_alarms
 
-_TWO = struct.Struct("<QQ")
-_FOUR = struct.Struct("<QQQQ")
+# Values in TREE_META.
+_APPLIED = struct.Struct("<QQ")         # index, term
+_REVISION = struct.Struct("<QQ")        # revision, auth epoch
+_COMPACTION = struct.Struct("<QQQQ")    # the compacted revision, then how far freeing has come
+_FIRST_EPOCH = 2                        # auth revision 1, authentication off; it is not stored
 _AT_LIMIT = 1 << 63
 _USER_NUMBER_MAX = 1 << 24      # _core/auth/grants has an array that is indexed by these numbers
 
@@ -76,10 +80,10 @@ def small_buckets(txn: ReadTxn, founders: Iterable[Member]) -> dict[bytes, dict[
     table = txn.get(TREE_META, b"members") or b""
     members = decode_members(table) or list(founders)
     voters = [member.id for member in members if not member.learner]
-    learners = {"learners": [m.id for m in members if m.learner]} if len(voters) < len(members) \
-        else {}
-    index, term = _meta(txn, b"applied", _TWO)
-    compacted, *cursor, _ = _meta(txn, b"compact", _FOUR)
+    learner_ids = [member.id for member in members if member.learner]
+    learners = {"learners": learner_ids} if learner_ids else {}
+    index, term = _meta(txn, b"applied", _APPLIED)
+    compacted, *cursor, _ = _meta(txn, b"compact", _COMPACTION)
     meta = {
         b"consistent_index": _u64(index),
         b"term": _u64(term),
@@ -120,15 +124,18 @@ def _member(member: Member) -> bytes:
 
 
 def _users(txn: ReadTxn) -> dict[bytes, dict[bytes, bytes]]:
-    epoch = _meta(txn, b"rev", _TWO)[1] or 2
-    users, roles, numbers = {}, {}, {}
+    _, stored_epoch = _meta(txn, b"rev", _REVISION)
+    epoch = stored_epoch or _FIRST_EPOCH
+    users = {}
+    roles = {}
+    numbers = {}
     for key, value in txn.items(TREE_AUTH):
-        if key == b"next":
+        if key == NEXT:
             numbers[key] = value
-        elif key[:1] == b"u":
+        elif key.startswith(USER):
             users[key[1:]] = value[4:]
             numbers[key] = value[:4]
-        elif key[:1] == b"r":
+        elif key.startswith(ROLE):
             roles[key[1:]] = value
     return {
         b"auth": {b"authEnabled": bytes([epoch & 1]), b"authRevision": _u64(epoch >> 1)},
@@ -203,12 +210,15 @@ def fill_store(
     index, term = max(heads.index, 1), max(heads.term, 1)
     with WriteTxn(store) as txn:
         epoch = _fill_users(txn, file)
-        txn.put(TREE_META, b"applied", _TWO.pack(index, term))
-        txn.put(TREE_META, b"rev", _TWO.pack(revision, epoch)[: 8 if epoch == 2 else 16])
+        txn.put(TREE_META, b"applied", _APPLIED.pack(index, term))
+        if epoch == _FIRST_EPOCH:
+            txn.put(TREE_META, b"rev", revision.to_bytes(8, "little"))
+        else:
+            txn.put(TREE_META, b"rev", _REVISION.pack(revision, epoch))
         txn.put(TREE_META, b"hash", state_hash.to_bytes(8, "little"))
         importer.pass_time(txn, revision - bump, revision)
         if compacted:
-            txn.put(TREE_META, b"compact", _FOUR.pack(*rows))
+            txn.put(TREE_META, b"compact", _COMPACTION.pack(*rows))
         txn.put(TREE_META, b"alarms", _alarms(file))
         txn.commit()
 
@@ -243,24 +253,26 @@ def _fill_users(txn: WriteTxn, file: BoltReader) -> int:
     """Imports users and roles. Returns the epoch: auth revision << 1 | authentication enabled."""
     auth, users = file.entries(b"auth"), file.entries(b"authUsers")
     numbers = file.entries(b"kvnode_users")
-    following = int.from_bytes(numbers.pop(b"next", b"\1"), "little")
+    next_number = int.from_bytes(numbers.pop(NEXT, b"\1"), "little")
     valid = {number for number in numbers.values()
-             if len(number) == 4 and 0 < int.from_bytes(number, "little") < following}
-    if len(valid) < len(numbers) or not 0 < following <= _USER_NUMBER_MAX:
+             if len(number) == 4 and 0 < int.from_bytes(number, "little") < next_number}
+    if len(valid) < len(numbers) or not 0 < next_number <= _USER_NUMBER_MAX:
         raise CorruptionError("the numbers of the users are invalid", file.path)
     for name, record in users.items():
         check_record(authpb.User, name, record)
-        number = numbers.get(b"u" + name)
+        number = numbers.get(USER + name)
         if number is None:
-            number, following = following.to_bytes(4, "little"), following + 1
-        txn.put(TREE_AUTH, b"u" + name, number + record)
-        txn.put(TREE_AUTH, b"n" + number[::-1], bytes(4) + name)
+            number = next_number.to_bytes(4, "little")
+            next_number += 1
+        txn.put(TREE_AUTH, USER + name, number + record)
+        txn.put(TREE_AUTH, NUMBER + number[::-1], bytes(4) + name)
     for name, record in file.entries(b"authRoles").items():
         check_record(authpb.Role, name, record)
-        txn.put(TREE_AUTH, b"r" + name, record)
+        txn.put(TREE_AUTH, ROLE + name, record)
     if users:
-        txn.put(TREE_AUTH, b"next", following.to_bytes(4, "little"))
+        txn.put(TREE_AUTH, NEXT, next_number.to_bytes(4, "little"))
     revision = int.from_bytes(auth.get(b"authRevision", b"\1"), "big") or 1
     if revision > RESTORED_COUNTER_MAX:
         raise CorruptionError("the auth revision is too large", file.path)
-    return revision << 1 | (auth.get(b"authEnabled") == b"\1")
+    enabled_bit = 1 if auth.get(b"authEnabled") == b"\1" else 0
+    return revision << 1 | enabled_bit

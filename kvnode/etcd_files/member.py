@@ -74,10 +74,11 @@ class EtcdMember:
 
     def _prefer_received(self, snap: Path) -> None:
         """Switches to a database received from the leader, if it is newer than the member's own."""
-        names = [match for path in snap.iterdir() if (match := _RECEIVED.fullmatch(path.name))]
-        newest = max(names, key=lambda match: match[1], default=None)
-        if newest is not None and int(newest[1], 16) > self.heads.index:
-            source = Source(snap / newest[0])
+        received = {int(match[1], 16): path for path in snap.iterdir()
+                    if (match := _RECEIVED.fullmatch(path.name))}
+        newest_index = max(received, default=0)
+        if newest_index > self.heads.index:
+            source = Source(received[newest_index])
             self.source.close()
             self.source = source
             self.heads = read_heads(source.file)

@@ -26,6 +26,7 @@ import re
 from collections import defaultdict
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
+from itertools import pairwise
 from pathlib import Path
 from typing import NamedTuple
 
@@ -35,7 +36,29 @@ from kvnode.base.errors import CorruptionError
 
 _NAME = re.compile(r"([0-9a-f]{16})-([0-9a-f]{16})\.wal")
 _SECTOR_BYTES = 512
-_METADATA, _ENTRY, _CRC, _SNAPSHOT = 1, 2, 4, 5
+
+# The types of records.
+_METADATA = 1
+_ENTRY = 2
+_CRC = 4
+_SNAPSHOT = 5
+
+# The types of entries.
+NORMAL_ENTRY = 0        # a request, or empty
+MEMBERSHIP_ENTRY = 1
+
+# Protobuf field numbers.
+_RECORD_TYPE = 1
+_RECORD_CRC = 2
+_RECORD_DATA = 3
+_METADATA_NODE = 1
+_METADATA_CLUSTER = 2
+_ENTRY_TYPE = 1
+_ENTRY_TERM = 2
+_ENTRY_INDEX = 3
+_ENTRY_DATA = 4
+_SNAPSHOT_INDEX = 1
+_SNAPSHOT_TERM = 2
 
 
 def split(message: bytes) -> tuple[dict[int, int], dict[int, bytes]]:
@@ -53,8 +76,14 @@ def split(message: bytes) -> tuple[dict[int, int], dict[int, bytes]]:
     return numbers, strings
 
 
+class _Segment(NamedTuple):
+    number: int
+    first_index: int
+    path: Path
+
+
 class Entry(NamedTuple):
-    """A log entry. Type 0 is a request or empty, and type 1 is a membership change."""
+    """An entry of etcd's log."""
 
     position: int
     """Its index in the log."""
@@ -95,19 +124,20 @@ def read_log(
     Entries that are not `wanted` are returned without their data.
     """
     found = sorted(
-        (int(match[1], 16), int(match[2], 16), path)
+        _Segment(number=int(match[1], 16), first_index=int(match[2], 16), path=path)
         for path in folder.iterdir() if (match := _NAME.fullmatch(path.name))
     )
     if not found:
         raise CorruptionError("the folder contains no etcd log", str(folder))
     # Find the last segment that starts at or before `after`, whose term invariant 3 needs.
-    start = max((i for i, row in enumerate(found) if row[1] <= after), default=0)
+    start = max((i for i, segment in enumerate(found) if segment.first_index <= after), default=0)
     segments = found[start:]
-    if [row[0] for row in segments] != list(range(segments[0][0], segments[0][0] + len(segments))):
+    if any(later.number != earlier.number + 1 for earlier, later in pairwise(segments)):
         raise CorruptionError("a segment of the log is missing", str(folder))
     log, crc = EtcdLog(), 0
-    for _, _, path in segments:
-        crc = _read_segment(log, path, crc, after, path == segments[-1][2], wanted)
+    for segment in segments:
+        is_last = segment is segments[-1]
+        crc = _read_segment(log, segment.path, crc, after, is_last, wanted)
     if received_term:
         log.note_snapshot(after, received_term)
     return log
@@ -117,26 +147,27 @@ def _read_segment(
     log: EtcdLog, path: Path, crc: int, after: int, last: bool, wanted: Callable[[Entry], bool]
 ) -> int:
     """Adds a segment's records to `log` and returns the running CRC."""
-    for kind, data, sum_ in _records(path, crc, last):
-        crc = sum_
+    for kind, data, record_crc in _records(path, crc, last):
+        crc = record_crc
         if kind not in (_METADATA, _ENTRY, _SNAPSHOT):
             continue
         numbers, strings = split(data)
         if kind == _METADATA:
-            log.member, log.cluster = numbers[1], numbers[2]
+            log.member = numbers[_METADATA_NODE]
+            log.cluster = numbers[_METADATA_CLUSTER]
         elif kind == _SNAPSHOT:
-            if numbers[1] <= after:
-                log.note_snapshot(numbers[1], numbers[2])
-        elif (index := numbers[3]) > after:
+            if numbers[_SNAPSHOT_INDEX] <= after:
+                log.note_snapshot(numbers[_SNAPSHOT_INDEX], numbers[_SNAPSHOT_TERM])
+        elif (index := numbers[_ENTRY_INDEX]) > after:
             place = index - after - 1
             if place > len(log.entries):
                 raise CorruptionError(f"entries before {index} are missing", str(path))
             del log.entries[place:]
-            entry = Entry(index, numbers[2], numbers[1], strings[4])
+            entry = Entry(index, numbers[_ENTRY_TERM], numbers[_ENTRY_TYPE], strings[_ENTRY_DATA])
             log.entries.append(entry if wanted(entry) else entry._replace(data=b""))
         else:
             log.entries.clear()      # invariant 1 also holds for an entry that is already applied
-            log.terms[index] = numbers[2]
+            log.terms[index] = numbers[_ENTRY_TERM]
     return crc
 
 
@@ -148,22 +179,25 @@ def _records(path: Path, crc: int, last: bool) -> Iterator[tuple[int, bytes, int
         head = int.from_bytes(content[at : at + 8], "little")
         if not head:
             return
-        size = head & (1 << 56) - 1
-        padding = head >> 56 & 7 if head >> 63 else 0
+        size = head & ((1 << 56) - 1)
+        is_padded = head >> 63
+        padding = (head >> 56) & 7 if is_padded else 0
         end = at + 8 + size
         record = content[at + 8 : end]
         try:
             if end + padding > len(content):
                 raise CorruptionError("the record is truncated", str(path), at)
             numbers, strings = split(record)
-            kind, sum_, data = numbers[1], numbers[2], strings[3]
+            kind = numbers[_RECORD_TYPE]
+            record_crc = numbers[_RECORD_CRC]
+            data = strings[_RECORD_DATA]
             if kind == _CRC:
-                if crc and sum_ != crc:
+                if crc and record_crc != crc:
                     raise CorruptionError("the segment does not follow the previous one", str(path))
-                crc = sum_
+                crc = record_crc
             else:
                 crc = crc32c(data, crc)
-                if crc != sum_:
+                if crc != record_crc:
                     raise CorruptionError("the record is damaged", str(path), at)
         except CorruptionError:
             if last and _is_torn(content, at + 8, end + padding):

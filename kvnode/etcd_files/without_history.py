@@ -80,7 +80,9 @@ class LiveChanges:
 
     def _shrink(self) -> None:
         """Rewrites the file in place. Nothing grows, so writing never overtakes reading."""
-        old, self._stored, self._size = self._stored, [], 0
+        old = self._stored
+        self._stored = []
+        self._size = 0
         for one in self._read(old):
             self._append(one)
 

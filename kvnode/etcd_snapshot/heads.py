@@ -52,4 +52,5 @@ def read_heads(file: BoltReader) -> Heads:
     term = int.from_bytes(meta.get(b"term", b""), "big")
     if max(index, term, compacted) > RESTORED_COUNTER_MAX:
         raise CorruptionError("the index, term or compacted revision is too large", file.path)
-    return Heads(index, term, max(compacted, 1), compacted, finished == compacted, version, format)
+    return Heads(index, term, revision_min=max(compacted, 1), compacted=compacted,
+                 compaction_done=finished == compacted, version=version, format=format)
