@@ -21,8 +21,8 @@ from kvnode.base.limits import MIB
 from kvnode.storage.files import DiskFullError
 
 RESERVE_BYTES = 64 * MIB
-_RESERVE_PART = 8
-_COPY_PART = 8      # even the smallest copy leaves this part of the reserve free
+_RESERVE_PART = 8   # a small disk reserves only an eighth of its size
+_COPY_PART = 8      # even the smallest copy leaves an eighth of the reserve free
 _REMEDY = "writes are refused until you delete keys and compact, or free up space"
 DATABASE_FULL_TEXT = f"the database's disk is almost full: {_REMEDY}"
 QUORUM_FULL_TEXT = f"the disks of too many members are almost full: {_REMEDY}"
@@ -40,8 +40,10 @@ DELETE_KEY_BYTES = 48 + 40 + 2 * 12     # the tombstone and its copy also have a
 DELETE_TAIL_BYTES = DELETE_KEY_BYTES + 3 * 600      # its records repeat the first 510 bytes too
 # The index's size is known only after a flush. These bound what unflushed keys add to the estimate.
 KEY_BYTES_MAX = DELETE_INDEX_FACTOR * 1024
-ROOM_PART = 12              # of the room, for a table that may have keys without values
-RECOVERY_PART = 4           # writes resume with this part of the reserve to spare
+# A table of keys without values takes far more space to delete than to store. So a table with many
+# new keys may take only a twelfth of the room that is left.
+ROOM_PART = 12
+RECOVERY_PART = 4           # writes resume once there is room for a quarter of the reserve
 
 
 class Shortage(IntEnum):
@@ -89,8 +91,10 @@ class DiskSpace:
 
     def copy_bytes_max(self, more_bytes: int = 0) -> int:
         """Returns the size of the largest copy that leaves its margin, with `more_bytes` free."""
-        free, reserve = self.free() + more_bytes, self.reserve
-        return max(0, free - reserve, min(free // 2, free - reserve // _COPY_PART))
+        free = self.free() + more_bytes
+        large_copy = free - self.reserve
+        small_copy = min(free // 2, free - self.reserve // _COPY_PART)
+        return max(0, large_copy, small_copy)
 
     def fits(self, copy_bytes: int) -> bool:
         """Returns whether a copy of the database fits."""
@@ -112,7 +116,7 @@ class Room:
         self.reserve = reserve
         self.copied_factor = page_bytes // CHANGE_BYTES
         self.bytes = math.inf
-        """For new data, above all reserves. The caller subtracts what it has written since."""
+        """The room for new data, beyond all reserves. The caller subtracts what it writes."""
         self.is_short = False
 
     def estimate(self, free: int, reusable: int, needed: int) -> None:

@@ -56,13 +56,15 @@ class Flushed(NamedTuple):
     @staticmethod
     def decode(data: bytes, path: str = "") -> Flushed:
         """Errors: CorruptionError; ConfigError or NewerFormatError for another version."""
-        body, crc = data[:-4], int.from_bytes(data[-4:], "little")
+        body = data[:-4]
+        crc = int.from_bytes(data[-4:], "little")
         if len(body) < 12 or not body.startswith(MAGIC) or crc32c(body) != crc:
             raise CorruptionError("the position of the last flush is damaged", path)
         require_format(path, int.from_bytes(body[8:12], "little"), VERSION)
         if len(body) != BODY.size:
             raise CorruptionError("the position of the last flush has a wrong header", path)
-        return Flushed(*BODY.unpack(body)[2:])
+        _magic, _version, index, term, file_bytes = BODY.unpack(body)
+        return Flushed(index, term, file_bytes)
 
 
 def applied_position(txn: ReadTxn) -> tuple[int, int]:

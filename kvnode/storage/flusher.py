@@ -13,10 +13,13 @@ Invariants:
  F3 A table is dropped only after its flush. If the disk is full it stays, and is tried again.
  F4 Any other failure is fatal: the disk may have lost what it had accepted.
  F5 Writes wait while the tables have no memory left, so the disk's speed bounds the load.
- F6 Tables get smaller as the disk fills up, so that their flushes normally fit, and so that F8
-    need not count the keys in them. With little memory, they get smaller as the database grows.
+ F6 The size at which a table is frozen shrinks as the disk fills up, so that its flush normally
+    fits. If memory is scarce, that size also shrinks as the database grows, because a flush holds
+    the pages that it changes in memory.
  F7 A write that finds the disk full gives back the space that it took.
- F8 New data is refused while a delete of all keys still fits. The file's free pages count as space.
+ F8 New data is refused early enough that the disk still has room to delete all keys. Free pages
+    inside the database's file count as room. The estimate sees only keys that have been flushed.
+    That is enough, because on a nearly full disk the tables are small (F6) and hold few keys.
 
 tests/unit/storage/test_flusher.py checks each of them, and tests/faults/test_full_disk.py on real
 disks.

@@ -66,7 +66,8 @@ class GenerationBuilder(Worker[bool]):
         self.folder.mkdir(mode=0o700)
         self._start_index = opened.flusher.index
         try:
-            self._copy = DatabaseCopy(copiers, opened, self.folder, bytes_per_second, NICE, True)
+            self._copy = DatabaseCopy(
+                copiers, opened, self.folder, bytes_per_second, NICE, writes_back=True)
         except OSError:
             opened.remove(self.folder)
             raise

@@ -23,7 +23,7 @@ from kvnode.storage.disk_space import DiskSpace
 
 log = logging.getLogger("storage")
 
-RESERVE_PART = 4            # the file's size is this part of the free space that a node keeps
+RESERVE_PART = 4            # the file's size is a quarter of the free space that a node keeps
 BLOCK_BYTES = 4 * KIB
 START_BYTES = 256 * KIB     # a start needs only a few blocks
 
@@ -66,7 +66,9 @@ class ReserveFile:
     def grow(self) -> None:
         """Takes the space back, as far as the disk allows."""
         with suppress(OSError):     # The next call tries again.
-            size, free, reserve = self.size(), self.space.free(), self.space.reserve
+            size = self.size()
+            free = self.space.free()
+            reserve = self.space.reserve
             full = reserve // RESERVE_PART
             wanted = full if free >= 2 * reserve + full else min(START_BYTES, size + free)
             if wanted > size:

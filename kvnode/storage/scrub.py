@@ -209,8 +209,8 @@ def verify(root: Path) -> Report:
         raise DiskError(f"{root}: no generation here: wrong folder, or the node never started")
     folder = layout.folder_of(root, generation)
     report = Report(generation)
-    with lock_file(root / layout.WRITER_LOCK, True):
-        use = lock_file(folder / layout.USE_LOCK, True)
+    with lock_file(root / layout.WRITER_LOCK, exclusive=True):
+        use = lock_file(folder / layout.USE_LOCK, exclusive=True)
         with closing(open_lmdb(folder, use, QUOTA_BYTES_DEFAULT, None, readonly=True)) as store:
             try:
                 _check_store(store, report)

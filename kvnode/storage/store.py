@@ -110,7 +110,8 @@ def _check_counts(txn: ReadTxn, path: Path) -> None:
 
 def lock_writer(root: Path) -> FileIO:
     """Makes this process the only writer until the returned file is closed. Errors: InUseError."""
-    return files.lock_file(root / layout.WRITER_LOCK, True, LOCK_WAIT_SECONDS)
+    return files.lock_file(root / layout.WRITER_LOCK, exclusive=True,
+                           wait_seconds=LOCK_WAIT_SECONDS)
 
 
 def flushed_index(root: str | Path) -> int:
@@ -270,7 +271,8 @@ def open_database(
             raise DiskError(f"{root}: no generation yet: the applier has not created the database")
         folder = folder_of(Path(root), generation)
         try:
-            use = files.lock_file(folder / layout.USE_LOCK, False, LOCK_WAIT_SECONDS)
+            use = files.lock_file(folder / layout.USE_LOCK, exclusive=False,
+                                  wait_seconds=LOCK_WAIT_SECONDS)
             via = None if run is None else database_link(run, folder)
             if via is not None and not via.is_symlink():
                 use.close()

@@ -170,10 +170,12 @@ def _scan_open(disk: Disk, segments: list[Segment], known: int) -> Scan:
 
 def _read_head(disk: Disk, segment: Segment) -> Head | None:
     header = log_records.decode_header(disk.read(segment.handle, 0, HEADER_BYTES), 0, segment.seed)
-    if (header is None or header[4] != log_records.SEGMENT_HEAD
-            or header[3] > disk.size(segment.handle)):
+    if header is None:
         return None
-    data = disk.read(segment.handle, 0, log_records.record_bytes(header[3]))
+    _crc, _previous_crc, _data_crc, length, kind, *_ = header
+    if kind != log_records.SEGMENT_HEAD or length > disk.size(segment.handle):
+        return None
+    data = disk.read(segment.handle, 0, log_records.record_bytes(length))
     scanner = Scanner(data, segment.seed, None, EntryTable(), segment.number)
     if scanner.next() != log_records.SEGMENT_HEAD:
         return None
@@ -223,7 +225,9 @@ def _replay_segment(scan: Scan, segment: Segment, scanner: Scanner) -> None:
     state = scan.state
     scanner.term, scanner.vote, scanner.commit = state.term, state.vote, state.commit
     while kind := scanner.next():
-        data, index, term = scanner.record_data(), scanner.record_index, scanner.record_term
+        data = scanner.record_data()
+        index = scanner.record_index
+        term = scanner.record_term
         try:
             if kind == log_records.CONFIGURATION:
                 state = state._replace(configuration=data, configuration_index=index)

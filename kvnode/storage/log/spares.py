@@ -108,8 +108,11 @@ class Spares:
             self._disk.close(self.ready.popleft()[1])
 
     def _collect(self, wait: bool) -> None:
-        while self.jobs and (wait or self.jobs[0][1].done()):
-            _, job = self.jobs.popleft()
+        while self.jobs:
+            _, job = self.jobs[0]
+            if not wait and not job.done():
+                break
+            self.jobs.popleft()
             try:
                 if spare := job.result():
                     self.ready.append(spare)

@@ -99,27 +99,29 @@ def records(disk: Disk, segment: Segment) -> Iterator[dict[str, Any]]:
         if len(body) != size - HEADER_BYTES or crc32c(body) != data_crc:
             record["damage"] = "data damaged or incomplete"
         else:
-            record.update(_detail(kind, entry_type, header, bytes(body[:length])))
+            record.update(_detail(kind, entry_type, index, term, previous, bytes(body[:length])))
         yield record
         if kind == log_records.MARK:
             return
         offset, before = offset + size, crc
 
 
-def _detail(kind: int, entry_type: int, header: tuple[int, ...], body: bytes) -> dict[str, Any]:
+def _detail(
+    kind: int, entry_type: int, index: int, term: int, previous_crc: int, body: bytes
+) -> dict[str, Any]:
     """Decode a record's data for display."""
     try:
         if kind == log_records.ENTRY:
             return {"type": entry_type, "data": body[:PREVIEW_BYTES].hex()}
         if kind == log_records.HARD_STATE:
-            return {"vote": int.from_bytes(body, "little"), "commit": header[6]}
+            return {"vote": int.from_bytes(body, "little"), "commit": index}
         if kind == log_records.CONFIGURATION:
             return {"configuration": body.hex()}
         if kind == log_records.SEGMENT_HEAD:
-            state = decode_head(body, header[6], header[7], header[1]).state
+            state = decode_head(body, index, term, previous_crc).state
             return {"state": {**state._asdict(), "configuration": state.configuration.hex()}}
         if kind == log_records.SNAPSHOT:
-            state, last = decode_snapshot(body, header[6], header[7], LogState(0, 0))
+            state, last = decode_snapshot(body, index, term, LogState(0, 0))
             return {"last": last, "generation": state.generation}
     except DecodeError as e:
         return {"damage": str(e)}
