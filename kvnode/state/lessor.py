@@ -54,7 +54,7 @@ CHECKPOINTS_MAX = 1000         # in one proposal, as etcd
 STALL_US = 500_000             # a longer gap between ticks is a pause
 STALLS_MAX = 10
 CALM_US = 2_000_000            # this long without a stall ends a row of them
-SILENT_US = 1_000_000          # so is a longer gap between a gateway's heartbeats
+SILENT_US = 1_000_000          # a longer gap between a gateway's heartbeats is a pause
 SILENT_US_MAX = 60_000_000
 GRACE_US = 1_000_000
 
@@ -152,6 +152,7 @@ class Lessor:
             self._paused += min(now, self._grace_until) - before
 
     def _pause(self, now: int, passed: int, length: int) -> None:
+        """Takes `passed` microseconds out of lease time. `length` is the whole pause so far."""
         self._paused += passed
         self._grace_until = max(self._grace_until, now + min(length, GRACE_US))
 
@@ -231,7 +232,7 @@ class Lessor:
             self.expired += len(ended)
             requests = [(int(Kind.LEASE_REVOKE), encode_lease(lease)) for lease in ended]
             batch = build_batch([{"requests": requests, "author": EXPIRY}])
-            out.append(Work(batch, ended, True))
+            out.append(Work(batch, ended, expires=True))
         points = self.clock.checkpoints(time, CHECKPOINTS_MAX)
         if points:
             out.append(self._points(points))
@@ -250,7 +251,8 @@ class Lessor:
         due = self.clock.due(time, count_max)
         count = max(1, self._fitting(due, keys_max)) if len(due) > 1 else len(due)
         self.clock.not_proposed(due[count:])
-        self._batch = _Batch(count, count < len(due) or count == count_max, time)
+        is_full = count < len(due) or count == count_max
+        self._batch = _Batch(count, is_full, proposed_at=time)
         return due[:count]
 
     def final_checkpoints(self, now: int) -> list[Work]:
@@ -262,7 +264,7 @@ class Lessor:
     def _points(self, points: list[tuple[int, int]]) -> Work:
         body = encode_checkpoints(points)
         batch = build_batch([{"requests": [(int(Kind.LEASE_CHECKPOINT), body)]}])
-        return Work(batch, [lease for lease, _ in points], False)
+        return Work(batch, [lease for lease, _ in points], expires=False)
 
     def on_applied(self, work: Work) -> None:
         """Makes those revokes due again that had no effect."""
