@@ -51,8 +51,11 @@ def check_urls(urls: Sequence[str]) -> tuple[str, ...]:
 
 def author(node: Node, reply: Reply) -> bytes:
     """Return the author of a change: the user, or else the author of the connection."""
-    name = node.users.name_of(reply.user) if reply.user and node.users.state()[0] else ""
-    return USER + name.encode() if name else reply.author or UNKNOWN
+    if reply.user:
+        auth_enabled, _ = node.users.state()
+        if auth_enabled and (name := node.users.name_of(reply.user)):
+            return USER + name.encode()
+    return reply.author or UNKNOWN
 
 
 def member_list(
@@ -76,7 +79,8 @@ def member_add(node: Node, request: rpcpb.MemberAddRequest, reply: Reply) -> Non
     row = Member(0, "", check_urls(request.peerURLs), learner=request.isLearner)
 
     def respond(member: int) -> rpcpb.MemberAddResponse:
-        fields, added = listing(node), fields_of(row._replace(id=member))
+        fields = listing(node)
+        added = fields_of(row._replace(id=member))
         others = [other for other in fields["members"] if other["ID"] != member]
         fields["members"] = sorted([*others, added], key=lambda one: one["ID"])
         return rpcpb.MemberAddResponse(member=added, **fields)

@@ -2,19 +2,18 @@
 
 from __future__ import annotations
 
-import time
-
 from google.protobuf.message import Message
 
 from kvnode.api.calls import Reply
 from kvnode.api.node import Node
+from kvnode.base.clock import wall_us
 from kvnode.proto import kvnodepb_pb2 as kvnodepb
 from kvnode.proto import rpc_pb2 as rpcpb
 
 
 def revision_at(node: Node, request: kvnodepb.RevisionAtRequest, reply: Reply) -> None:
-    """Read nothing at that time, and report the revision that was read."""
-    now_ms = time.time_ns() // 1_000_000 if request.now else 0
+    """Report the revision at a time. A Range at that time finds it, and returns no keys."""
+    now_ms = wall_us() // 1000 if request.now else 0
 
     def report(body: bytes) -> Message:
         found = rpcpb.RangeResponse.FromString(body)

@@ -145,7 +145,8 @@ class Application:
 
     async def variables(self, scope: Scope) -> Response:
         """Serve /debug/vars in the format of Go's expvar."""
-        facts, member = self.site.facts(), self.site.member_id
+        facts = self.site.facts()
+        member = self.site.member_id
         peak = resource.getrusage(resource.RUSAGE_SELF).ru_maxrss << 10
         resident = int(Path("/proc/self/statm").read_text().split()[1]) * resource.getpagesize()
         values = {

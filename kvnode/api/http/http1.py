@@ -237,7 +237,9 @@ class Connection(asyncio.Protocol):
         self.in_headers = False
         self._set_timer()
         metrics.HTTP_REQUESTS.add()
-        version, target, headers = request.http_version, request.target, list(request.headers)
+        version = request.http_version
+        target = request.target
+        headers = list(request.headers)
         if not version.startswith(b"1."):
             raise h11.RemoteProtocolError("unsupported version", 505)
         size = len(target) + sum(len(name) + len(value) + 4 for name, value in headers)
@@ -256,7 +258,8 @@ class Connection(asyncio.Protocol):
             target = _ORIGIN.sub(b"", target, 1)
             if target[:1] not in (b"", b"/", b"?") and target != b"*":
                 raise h11.RemoteProtocolError("invalid target", 400)
-        app, length = self.app, int(fields.get(b"content-length", 0))
+        app = self.app
+        length = int(fields.get(b"content-length", 0))
         connection = _tokens(fields.get(b"connection", b""))
         upgrade = _tokens(fields.get(b"upgrade", b"")) if b"upgrade" in connection else ()
         scope = http_scope(self.scheme, request.method.decode(), target, headers, self.user)
@@ -397,7 +400,8 @@ class Exchange:
         while not self.disconnected and not self.responded:
             if self.body or (self.complete and not self.body_delivered):
                 self.body_delivered = self.complete
-                body, self.body = bytes(self.body), bytearray()
+                body = bytes(self.body)
+                self.body = bytearray()
                 connection.charge(connection.pipelined)
                 if connection.pipelined <= limits.HTTP_AHEAD_BYTES_MAX:
                     connection.transport.resume_reading()

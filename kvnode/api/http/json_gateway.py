@@ -149,7 +149,8 @@ def metadata_of(scope: Scope) -> tuple[dict[str, str], float | None]:
             found = _TIMEOUT.fullmatch(text)
             if found is None:
                 raise Refused(Grpc.INVALID_ARGUMENT, f"invalid grpc-timeout: {text}")
-            timeout = int(found[1]) * _UNITS[found[2]]
+            amount, unit = found.groups()
+            timeout = int(amount) * _UNITS[unit]
     return metadata, timeout
 
 
@@ -205,7 +206,8 @@ async def parse_stream(kind: type[Message], receive: Receive) -> AsyncIterator[b
         pending += chunk
         # Only a closing brace can complete an object, so don't parse again without one.
         if b"}" in chunk or pending.lstrip()[:1] not in (b"", b"{"):
-            text, at = pending.decode("utf-8", "surrogateescape"), 0
+            text = pending.decode("utf-8", "surrogateescape")
+            at = 0
             with suppress(json_mapping.IncompleteError):
                 while (at := json_mapping.skip_blanks(text, at)) < len(text):
                     message, at = json_mapping.decode_at(kind, text, at)
@@ -266,7 +268,9 @@ class JsonGateway:
 
     async def read_and_serve(self, call: JsonCall) -> None:
         """Read a unary call's body within the size and time limits, then serve the call."""
-        holder, body, size = call.holder, bytearray(), 0
+        holder = call.holder
+        body = bytearray()
+        size = 0
         try:
             async with asyncio.timeout(limits.HTTP_BODY_SECONDS):
                 async for chunk in asgi.body_chunks(call.receive):
@@ -370,7 +374,8 @@ class JsonCall:
     async def serve_large_range(self, request: bytes) -> None:
         """Merge the messages of a RangeStream into one RangeResponse. Only the last message has a
         header and the other fields, and only the last may have no keys."""
-        wants_stamps, stamped = rpcpb.RangeRequest.FromString(request).stamps, RevisionSet()
+        wants_stamps = rpcpb.RangeRequest.FromString(request).stamps
+        stamped = RevisionSet()
 
         async def on_response(raw: bytes) -> None:
             part = (await self.decode(raw)).range_response

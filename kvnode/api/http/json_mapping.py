@@ -225,10 +225,12 @@ def _integer(value: Any, low: int, high: int) -> int | None:
     if found is None:
         return None
     sign, digits, fraction, exponent = found.groups("0")
-    fraction, power = fraction.rstrip("0"), int(exponent[:6])
+    fraction = fraction.rstrip("0")
+    power = int(exponent[:6])
     if len(digits) > 64 or len(fraction) > 64 or abs(power) > 64:
         return None if (digits + fraction).strip("0") else 0
-    number, scale = int(sign + digits + fraction), power - len(fraction)
+    number = int(sign + digits + fraction)
+    scale = power - len(fraction)
     number, rest = divmod(number, 10**-scale) if scale < 0 else (number * 10**scale, 0)
     return number if not rest and low <= number < high else None
 

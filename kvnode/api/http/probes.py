@@ -62,7 +62,9 @@ async def try_read(site: Site, serializable: bool) -> str:
     outcome: asyncio.Future[int] = asyncio.Future()
     site.read(request.SerializeToString(), lambda code, _: outcome.set_result(code))
     await asyncio.wait([outcome], timeout=site.config.request_seconds)
-    return STATUS[Code(outcome.result()) if outcome.done() else Code.TIMEOUT][1]
+    code = Code(outcome.result()) if outcome.done() else Code.TIMEOUT
+    _, text = STATUS[code]
+    return text
 
 
 async def check(site: Site, name: str) -> str:

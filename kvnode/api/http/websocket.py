@@ -207,7 +207,8 @@ class WebSocket(asyncio.Protocol):
             return
         self.fragments += frame.data
         if frame.fin:
-            message, self.fragments = bytes(self.fragments), bytearray()
+            message = bytes(self.fragments)
+            self.fragments = bytearray()
             if self.is_text and not message.isascii():
                 message.decode()
             self.messages.append(message)
