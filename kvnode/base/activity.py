@@ -36,8 +36,9 @@ def read_activity(thread: int) -> Activity:
         switches = re.findall(rb"ctxt_switches:\s+(\d+)", (folder / "status").read_bytes())
     except OSError:
         return Activity()
-    state, cpu_ticks = fields[0], fields[11:13]
-    return Activity(sum(map(int, cpu_ticks + switches)), state == b"D")
+    state = fields[0]
+    cpu_ticks = fields[11:13]       # utime and stime in proc_pid_stat(5)
+    return Activity(steps=sum(map(int, cpu_ticks + switches)), waits_for_disk=state == b"D")
 
 
 class ActivityWatch:
@@ -54,9 +55,11 @@ class ActivityWatch:
 
         Call it regularly, because it sees only activity between two calls after the same report.
         """
-        before, self.latest = self.latest, self.read(thread)
+        before = self.latest
+        self.latest = self.read(thread)
         if self._watched != (thread, reported_at):
-            self._watched, self._active_at = (thread, reported_at), reported_at
+            self._watched = (thread, reported_at)
+            self._active_at = reported_at
         elif self.latest.steps > before.steps and now - reported_at < BUSY_SECONDS_MAX:
             self._active_at = now
         return self._active_at

@@ -9,7 +9,11 @@ from __future__ import annotations
 from kvnode.base.limits import NAME_BYTES_MAX
 from kvnode.base.sources import Peer, host_of
 
-UNKNOWN, USER, CERTIFICATE, ADDRESS, EXPIRY = b"\0", b"\1", b"\2", b"\3", b"\4"
+UNKNOWN = b"\0"
+USER = b"\1"
+CERTIFICATE = b"\2"
+ADDRESS = b"\3"
+EXPIRY = b"\4"
 
 
 def author_of(peer: Peer, common_name: str = "") -> bytes:

@@ -153,9 +153,11 @@ def _check_foreign(source: str, layer: Mapping[str, Any], warnings: list[str]) -
         if name == "feature-gates" and raw:
             _check_gates(origin, raw)
         if name in INERT and _is_set(raw):
-            warnings.append(f"--{name} ({origin}) {INERT[name][1]}")
+            _, warning = INERT[name]
+            warnings.append(f"--{name} ({origin}) {warning}")
         elif name in REFUSED and _is_set(raw):
-            raise ConfigError(f"{origin} is not supported: {REFUSED[name][1]}")
+            _, reason = REFUSED[name]
+            raise ConfigError(f"{origin} is not supported: {reason}")
 
 
 def _check_gates(where: str, raw: Any) -> None:
@@ -188,7 +190,13 @@ def parse_flags(arguments: Sequence[str]) -> dict[str, str]:
         name = typed.removeprefix(OLD_PREFIX)
         if name not in _TYPES:
             raise ConfigError(f"unknown flag --{typed}{suggest(name, _TYPES, '--{}')}")
-        value = attached if equals else "true" if _TYPES[name] is bool else next(rest, None)
+        value: str | None
+        if equals:
+            value = attached
+        elif _TYPES[name] is bool:
+            value = "true"
+        else:
+            value = next(rest, None)
         if value is None:
             raise ConfigError(f"--{name} needs a value: --{name}=VALUE")
         flags[name] = value

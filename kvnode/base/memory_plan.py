@@ -23,7 +23,7 @@ CRYPTO_BYTES = 24 * MIB         # OpenSSL and the relay
 BUFFERS_BYTES_MIN = 48 * MIB
 TABLE_COPIES = 1.5              # a flushed table stays until its last reader has left it
 QUEUES = 6                      # for the applier, for followers, and the entries in transit
-CLIENT_PART = 4                 # of the memory for all clients, for one of them
+CLIENT_PART = 4                 # one client may take a quarter of the memory for all clients
 
 
 class Buffers(NamedTuple):
@@ -48,7 +48,8 @@ class Buffers(NamedTuple):
 
 def fixed_bytes(gateways: int, uses_crypto: bool) -> int:
     """Returns the memory of a node's processes without their buffers."""
-    return NODE_BYTES + gateways * GATEWAY_BYTES + uses_crypto * CRYPTO_BYTES
+    crypto_bytes = CRYPTO_BYTES if uses_crypto else 0
+    return NODE_BYTES + gateways * GATEWAY_BYTES + crypto_bytes
 
 
 def buffers_within(size: int) -> Buffers:

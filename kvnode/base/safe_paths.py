@@ -129,7 +129,8 @@ def _walk(path: Path, opened: ExitStack, follow_last: bool, make_folders: bool) 
                 with suppress(FileExistsError):
                     os.mkdir(name, 0o700, dir_fd=folder)
                 here.sync_folder()
-            folder, folder_path = opened.enter_context(closing_fd(here.open(_SEARCH))), here.path
+            folder = opened.enter_context(closing_fd(here.open(_SEARCH)))
+            folder_path = here.path
 
 
 def _read_trusted_link(link: Location) -> str:

@@ -25,7 +25,8 @@ def address_of(address: Peer) -> str:
     if not isinstance(address, tuple):
         return ""
     host = host_of(address)
-    return f"[{host}]:{address[1]}" if ":" in host else f"{host}:{address[1]}"
+    port = address[1]
+    return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
 
 
 def source_of(host: str) -> str:
