@@ -15,7 +15,10 @@ from cryptography.hazmat import asn1
 
 from kvnode.base.peer_certificate import Certificate
 
-SEQUENCE, EXTENSIONS, DNS_NAME, IP_ADDRESS = b"\x30", b"\xa3", b"\x82", b"\x87"
+SEQUENCE = b"\x30"
+EXTENSIONS = b"\xa3"
+DNS_NAME = b"\x82"
+IP_ADDRESS = b"\x87"
 ENCODINGS = {b"\x14": "latin-1", b"\x1c": "utf-32-be", b"\x1e": "utf-16-be"}
 """The string types that are not UTF-8, by tag."""
 ISSUER, SUBJECT = 1, 3

@@ -130,7 +130,8 @@ class Certificates:
         try:
             context = new_context(cert, key)
         except (OSError, ValueError, SSL.Error) as error:
-            flag, why = f"--{options.prefix}{kind}", reason_of(error)
+            flag = f"--{options.prefix}{kind}"
+            why = reason_of(error)
             if why in REMEDIES:
                 why += f": {REMEDIES[why]}"
             raise ConfigError(f"{flag}cert-file {cert}, {flag}key-file {key}: {why}") from None
@@ -348,7 +349,7 @@ def self_signed(options: TlsOptions) -> None:
         .serial_number(x509.random_serial_number())
         .not_valid_before(now)
         .not_valid_after(now + years)
-        .add_extension(x509.BasicConstraints(True, None), critical=True)
+        .add_extension(x509.BasicConstraints(ca=True, path_length=None), critical=True)
         .add_extension(x509.ExtendedKeyUsage([ExtendedKeyUsageOID.SERVER_AUTH]), False)
         .add_extension(x509.SubjectAlternativeName(map(_name_of, sorted(hosts))), critical=False)
         .sign(secret, hashes.SHA256())

@@ -185,7 +185,8 @@ def split(message: bytes) -> list[bytes]:
     size, step = len(message), int(Limit.PIECE_BYTES)
     if size <= step:
         return [message]
-    head, view = encode_message(Opcode.PIECE, count=size), memoryview(message)
+    head = encode_message(Opcode.PIECE, count=size)
+    view = memoryview(message)
     return [head + view[at : at + step] for at in range(0, size, step)]
 
 
@@ -210,7 +211,9 @@ class Joiner:
             return None
         if self._size > whole_size:
             raise DecodeError("pieces are longer than their message")
-        pieces, self._pieces, self._size = self._pieces, [], 0
+        pieces = self._pieces
+        self._pieces = []
+        self._size = 0
         return b"".join(pieces)
 
 

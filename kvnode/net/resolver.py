@@ -55,7 +55,8 @@ def addresses_of(name: str) -> Answer:
     except OSError as error:
         unknown = error.errno in (socket.EAI_NONAME, socket.EAI_NODATA)
         return Answer((), "" if unknown else str(error.strerror))
-    return Answer([host for _, host in sorted({(row[0], str(row[4][0])) for row in rows})])
+    hosts = {(family, str(host)) for family, _, _, _, (host, *_) in rows}
+    return Answer([host for _, host in sorted(hosts)])
 
 
 def names_of(address: str) -> Answer:

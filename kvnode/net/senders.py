@@ -29,10 +29,14 @@ OTHER_DATA = "Their data differ: see docs/guides/operations.md#a-member-belongs-
 def older_copy_text(member: int, incarnation: int, known: int) -> str:
     """Explains why a directory that lacks the start `known` is refused."""
     starts, last = starts_of(incarnation), starts_of(known)
-    but = (f"the cluster knows of {last}" if last > starts else "and so was another copy"
-           if last == starts else f"but start {last} was made from another copy")
+    if last > starts:
+        evidence = f"the cluster knows of {last}"
+    elif last == starts:
+        evidence = "and so was another copy"
+    else:
+        evidence = f"but start {last} was made from another copy"
     return (f"the data directory of member {member:x} is an older copy: it was started {starts} "
-            f"times, {but}")
+            f"times, {evidence}")
 
 
 class FrameRefusal(NamedTuple):

@@ -315,7 +315,8 @@ class TlsTransport(asyncio.BufferedProtocol, asyncio.Transport):
 
     def connection_lost(self, error: Exception | None) -> None:
         # Let go of the protocol, so that the connection's memory needs no garbage collection.
-        protocol, self.protocol = self.protocol, asyncio.Protocol()
+        protocol = self.protocol
+        self.protocol = asyncio.Protocol()
         protocol.connection_lost(self.failure or error)
 
     def _decrypt(self) -> None:
