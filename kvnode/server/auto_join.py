@@ -68,7 +68,7 @@ log = logging.getLogger("supervisor")
 
 PAUSE_SECONDS = 1.0
 CHANGE_SECONDS = 10.0       # a member drops a request after this time
-LOG_AGAIN_SECONDS = 60.0
+LOG_SAME_REASON_SECONDS = 60.0
 T = TypeVar("T")
 
 
@@ -93,8 +93,10 @@ def wait_for_identity(config: Config, layout: Layout) -> Identity:
     """Tries to found or join the cluster until that succeeds."""
 
     def attempt() -> Identity:
-        views, reasons = _other_members(config, layout), []
-        for way in (found, join) if config.initial_cluster_state == "new" else (join,):
+        views = _other_members(config, layout)
+        ways = (found, join) if config.initial_cluster_state == "new" else (join,)
+        reasons = []
+        for way in ways:
             try:
                 return way(config, layout, views)
             except (NotYetError, PeerError) as error:
@@ -114,7 +116,8 @@ def _retry(attempt: Callable[[], T], what: str) -> T:
         except NotYetError as error:
             if str(error) != logged or time.monotonic() > log_again_at:
                 log.warning(f"{what}: {error}")
-                logged, log_again_at = str(error), time.monotonic() + LOG_AGAIN_SECONDS
+                logged = str(error)
+                log_again_at = time.monotonic() + LOG_SAME_REASON_SECONDS
         time.sleep(PAUSE_SECONDS)
 
 
@@ -127,7 +130,8 @@ def _other_members(config: Config, layout: Layout) -> list[View]:
 
 def check_may_serve(config: Config, layout: Layout, identity: Identity) -> None:
     """Raises NotYetError unless this directory may serve (invariants 6 and 7)."""
-    cluster, refused = identity.cluster, Path(layout.member, "refused-by-record")
+    cluster = identity.cluster
+    refused = Path(layout.member, "refused-by-record")
     try:
         if not (why := _refusal_by_record(config.founding_configmap, identity)):
             remove_durably(refused)
@@ -136,7 +140,8 @@ def check_may_serve(config: Config, layout: Layout, identity: Identity) -> None:
     except PeerError as error:
         log.warning(str(error))
     others = [view for view in _other_members(config, layout) if view.cluster != cluster]
-    for view in others:     # It counts this request in its metric of mismatches.
+    # Send our cluster ID to those members, so that their metrics show the mismatch too.
+    for view in others:
         with relay_for(config, layout, [view.url]):
             request([view.route.url], Header(PeerFrame.CLUSTER_REQUEST, cluster, 0, 0, 0), b"",
                     PeerFrame.CLUSTER, PAUSE_SECONDS, PeerEndpoints(layout.run))
@@ -239,7 +244,8 @@ def _change(config: Config, layout: Layout, view: View, change: ChangeMember) ->
                            CHANGE_SECONDS + view.route.extra_seconds, PeerEndpoints(layout.run))
     if response is None:
         raise NotYetError("has not confirmed the change (does it run with --auto-join?)")
-    code = Code(MemberChanged.decode(response[1]).code)
+    _, payload = response
+    code = Code(MemberChanged.decode(payload).code)
     if code == Code.NO_LEADER:
         raise NotYetError("has no leader")
     if code == Code.LEADER_CHANGED:
@@ -247,4 +253,5 @@ def _change(config: Config, layout: Layout, view: View, change: ChangeMember) ->
     if code == Code.MEMBER_EXIST:
         raise NotYetError(f"still hears from member {change.member:x}, which has this peer URL")
     if code != Code.OK:
-        raise NotYetError(f'responds "{STATUS[code][1]}"')
+        _, text = STATUS[code]
+        raise NotYetError(f'responds "{text}"')

@@ -63,8 +63,10 @@ def check_formats() -> None:
         theirs = lmdb.version(lib_version=major)
     except lmdb.Error:
         theirs = lmdb.version()
-    released = max(patch, theirs[2]) < _DEVELOPMENT
-    if theirs[:2] != (major, minor) or not (released or patch == theirs[2]):
+    their_major, their_minor, their_patch = theirs[:3]
+    same_series = (their_major, their_minor) == (major, minor)
+    both_released = max(patch, their_patch) < _DEVELOPMENT
+    if not same_series or not (both_released or patch == their_patch):
         raise ConfigError(
             f"kvnode uses LMDB {major}.{minor}.{patch}, but the Python package lmdb uses LMDB "
             f"{'.'.join(map(str, theirs))}, whose file format may differ: install both from their "

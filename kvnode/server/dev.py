@@ -131,7 +131,9 @@ def _read_plan(path: Path, nodes: int | None, port: int | None) -> Plan:
 
 
 def _create_plan(path: Path, nodes: int | None, port: int | None) -> Plan:
-    folder, nodes, token = path.parent, nodes or NODES_DEFAULT, f"dev-{secrets.token_hex(4)}"
+    folder = path.parent
+    nodes = nodes or NODES_DEFAULT
+    token = f"dev-{secrets.token_hex(4)}"
     if names_in(folder):
         raise CallerError(f"{folder} contains unrelated files: choose another --data-dir")
     plan = Plan(folder, nodes, port or _free_base_port(nodes), token)
@@ -249,7 +251,9 @@ async def _run(plan: Plan, flags: Sequence[str]) -> int:
 
 async def _watch(nodes: int, events: asyncio.Queue) -> int:
     """Reports events until a signal arrives (returns 0) or the cluster has failed (returns 1)."""
-    ready, left, quorum = 0, nodes, nodes // 2 + 1
+    ready = 0
+    left = nodes
+    quorum = nodes // 2 + 1
     while event := await events.get():
         member, status = event
         if status is None:
@@ -290,7 +294,8 @@ async def _stop(members: list[MemberProcess], events: asyncio.Queue) -> None:
 
 def _print_overview(plan: Plan, members: list[MemberProcess]) -> None:
     """Prints each member's addresses, and example commands."""
-    print(f"{plan.nodes} member{'s' * (plan.nodes > 1)}, data in {plan.folder}")
+    noun = "members" if plan.nodes > 1 else "member"
+    print(f"{plan.nodes} {noun}, data in {plan.folder}")
     rows = [["", "etcd API", "zmq", "peers", "pid"]]
     for n, member in enumerate(members):
         urls = [plan.url(n, offset) for offset in OFFSETS]

@@ -39,7 +39,7 @@ if TYPE_CHECKING:
 log = logging.getLogger("supervisor")
 
 BACKOFF = Backoff(0.3, 30.0)
-LOG_AGAIN_SECONDS = 30.0
+LOG_WAITING_SECONDS = 30.0
 
 
 class Found(NamedTuple):
@@ -123,7 +123,7 @@ def by_service(config: Config) -> list[Found]:
                     return found
                 failures = 0
                 if time.monotonic() >= log_at:
-                    log_at = time.monotonic() + LOG_AGAIN_SECONDS
+                    log_at = time.monotonic() + LOG_WAITING_SECONDS
                     log.warning("this member is not ready: it waits for the others to register. "
                                 "Start them with the same --discovery-token")
             except (UnavailableError, UncertainError) as error:     # `register` reads first
@@ -175,5 +175,5 @@ def resolve(urls: Iterable[str]) -> set[tuple[str, int]]:
                 rows = socket.getaddrinfo(address.host, address.port, type=socket.SOCK_STREAM)
             except socket.gaierror as error:
                 raise ConfigError(f"{address.host} has no address: {error.strerror}") from None
-            found |= {(str(row[4][0]), address.port) for row in rows}
+            found |= {(str(host), address.port) for *_, (host, *_) in rows}
     return found

@@ -74,7 +74,8 @@ def _patch(resource: str, body: object) -> tuple[int, dict]:
     # Since Python 3.13, the default context refuses the CA certificates of older clusters.
     tls = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     tls.load_verify_locations(SERVICE_ACCOUNT / "ca.crt")
-    host, port = os.environ["KUBERNETES_SERVICE_HOST"], int(os.environ["KUBERNETES_SERVICE_PORT"])
+    host = os.environ["KUBERNETES_SERVICE_HOST"]
+    port = int(os.environ["KUBERNETES_SERVICE_PORT"])
     connection = http.client.HTTPSConnection(host, port, timeout=TIMEOUT_SECONDS, context=tls)
     with closing(connection):
         connection.request(

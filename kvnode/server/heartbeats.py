@@ -61,8 +61,10 @@ class Heartbeats:
 
     def watch_applier(self, pid: int) -> None:
         """Counts the applier's activity as a heartbeat, if its own is late. Call it regularly."""
-        slot, now = self.slots["applier"], time.monotonic()
-        if 0 < (beat_at := self.times[slot]) < now - self.interval:
+        slot = self.slots["applier"]
+        now = time.monotonic()
+        beat_at = self.times[slot]      # 0 while the applier is not being judged
+        if 0 < beat_at < now - self.interval:
             self.busy_times[slot] = self.activity.last_progress(pid, beat_at, now)
 
     def expect(self, title: str) -> None:

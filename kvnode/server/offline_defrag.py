@@ -56,7 +56,8 @@ def defragment(data_dir: str) -> tuple[int, int]:
 
 def _make_room(paths: Layout, size: int) -> None:
     """Gives up the reserve file and spare segments if the copy needs it. Errors: DiskFullError."""
-    root, purpose = Path(paths.state), "a defragmented copy of the database"
+    root = Path(paths.state)
+    purpose = "a defragmented copy of the database"
     try:
         require_space(root, size, purpose)
     except DiskFullError:

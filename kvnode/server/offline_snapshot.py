@@ -74,9 +74,11 @@ def apply_log(store: LayeredStore, wal: Log) -> Machine:
     for index, term, kind, data in entries_after(wal, machine.applied_index):
         entry = ENTRY.pack(index, term, kind, len(data)) + data
         if kind == ENTRY_CONFIGURATION:
-            old, table = table, table.apply(decode_change(data))
+            old = table
+            table = table.apply(decode_change(data))
             try:
-                machine.apply(entry, False, table.encode(), {index: migrations_between(old, table)})
+                machine.apply(entry, respond=False, members=table.encode(),
+                              migrations={index: migrations_between(old, table)})
             except MigrationError as error:
                 log.warning(f"{error}. The snapshot ends before it, and has format "
                             f"{old.format_in_force}: restore it with the old version")

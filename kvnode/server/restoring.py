@@ -71,7 +71,9 @@ def _unfinished_in(path: str, other: Path, flag: str) -> Iterator[tuple[Path, Pa
     The folder must be missing or empty, except that it may contain `other`. Errors: CallerError.
     """
     with locate(path, make_folders=True) as found:
-        folder, is_new, allowed = found.path, not found.status(), {UNFINISHED}
+        folder = found.path
+        is_new = not found.status()
+        allowed = {UNFINISHED}
         if is_new:
             os.mkdir(found.name, 0o700, dir_fd=found.folder)
         if other.is_relative_to(folder):

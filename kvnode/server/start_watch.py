@@ -41,7 +41,8 @@ def steps_by_thread(pid: int) -> dict[int, int]:
     steps = {}
     with suppress(OSError):     # The process or a thread has just ended.
         for folder in Path(f"/proc/{pid}/task").iterdir():
-            thread, name = int(folder.name), (folder / "comm").read_bytes()
+            thread = int(folder.name)
+            name = (folder / "comm").read_bytes()
             if not name.startswith(b"ZMQbg") and thread != threading.get_native_id():
                 steps[thread] = read_activity(thread).steps
     return steps
@@ -83,7 +84,9 @@ def watching_own_start(manager: ServiceManager, waits_for_members: bool) -> Iter
 
     waits_for_members: whether the block may wait for other members without a limit.
     """
-    done, watch, begun = threading.Event(), StartWatch(manager.interval), time.monotonic()
+    done = threading.Event()
+    watch = StartWatch(manager.interval)
+    begun = time.monotonic()
 
     def check() -> None:
         if watch.gives_up("supervisor", watch.has_run("supervisor", os.getpid())):

@@ -96,6 +96,7 @@ RESTARTS_SECONDS = 10.0
 FAULTS_MAX = 3
 BACKOFF = Backoff(0.05, 5.0)
 EXPOSED = ("gateway", "relay")
+"""The roles that strangers can reach (invariant 4)."""
 NO_FAILURES = (-signal.SIGKILL, EXIT_NO_SPACE, EXIT_AGAIN)
 """SIGKILL comes from an operator or the OOM killer, and a full disk may have space again later."""
 
@@ -323,7 +324,8 @@ class Supervisor:
         if b"ready" in data:
             child.ready = True
             self.heartbeats.expect(child.title)
-            self.has_users |= b"users" in data
+            if b"users" in data:
+                self.has_users = True
             if child.role == "consensus" and self.config.force_new_cluster:
                 # Repeating it after a restart would remove the members that have joined since.
                 self.config = replace(self.config, force_new_cluster=False)
@@ -351,7 +353,8 @@ class Supervisor:
 
     def check_start(self) -> None:
         """Stops the node if one of its children has made no progress for long."""
-        watch, silences = self.start_watch, self.heartbeats.silences()
+        watch = self.start_watch
+        silences = self.heartbeats.silences()
         applier = self.children[0]
         for child in self.children:
             if child.ready:
@@ -501,7 +504,8 @@ class Supervisor:
             if not (events := self.poll.poll(seconds, maxevents=1)):
                 continue
             ((fd, _),) = events
-            self.stopping |= fd == wake_read
+            if fd == wake_read:     # SIGTERM or SIGINT has arrived
+                self.stopping = True
             for child in self.children:
                 if fd == child.status_fd:
                     self.on_status(child)

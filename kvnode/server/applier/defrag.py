@@ -3,15 +3,16 @@
 Caller: server/applier/applier. storage/generation does the disk work.
 
 Invariants:
-  1. Writes owe the build their bytes (state/debt), which it pays by copying and then by catching
-     up. So it ends before the log has grown by much more than the size of the database.
+  1. Writes can't outrun the build of the copy. Each byte written adds to a debt (state/debt), each
+     byte copied or caught up reduces it, and writes wait while it is too high. So the build ends
+     before the log has grown by much more than the size of the database.
   2. During a build, the log is kept from the new generation's last flush.
   3. An abandoned or interrupted build leaves the current generation unchanged.
-  4. The copy starts after a flush, so it lacks everything that was freed before the request.
+  4. The copy starts after a flush, so it holds nothing that was freed before the request.
   5. Catching up pauses while the copy's memtables are full.
   6. A full disk ends the build, which frees the copy's space.
   7. A build starts unasked only if the disk is nearly full and the copy at least halves the file.
-  8. If the copy would not fit, the build first waits for a compaction that is being freed.
+  8. If the copy would not fit, the build first waits until compacted history has been freed.
   9. The copy frees as it catches up, but nothing that the current database still has.
 """
 
@@ -50,7 +51,14 @@ RECLAIM_SECONDS = 10.0          # between builds that nobody has asked for
 
 def retire(loop: Loop, retired: Retired, then: Callable[[], None] = lambda: None) -> None:
     """Deletes a former generation once its last reader has closed it, and calls `then`."""
-    loop.after(POLL_SECONDS, lambda: then() if retired.poll() else retire(loop, retired, then))
+
+    def poll() -> None:
+        if retired.poll():
+            then()
+        else:
+            loop.after(POLL_SECONDS, poll)
+
+    loop.after(POLL_SECONDS, poll)
 
 
 @dataclass
@@ -86,7 +94,8 @@ class Defragmenter:
         if self.new is None:
             least = int((self.loop.now - self.copied_at) * COPY_BYTES_PER_SECOND_MIN)
             paid = max(self.builder.copied_bytes() - self.copied_bytes, least)
-            self.copied_bytes, self.copied_at = self.copied_bytes + paid, self.loop.now
+            self.copied_bytes += paid
+            self.copied_at = self.loop.now
             self.debt.pay(paid)
         elif self.new.opened.flusher.hangs():
             self.debt.clear()
@@ -102,7 +111,8 @@ class Defragmenter:
     def reclaim_space(self) -> None:
         """Starts a defragmentation if invariant 7 allows it and the copy fits."""
         database = self.state.opened.flusher.database
-        space, used = database.space, self.state.machine.used_bytes()
+        space = database.space
+        used = self.state.machine.used_bytes()
         if (
             not (self.waiting or self.retiring or self.is_freeing())
             and self.loop.now >= self.reclaim_at
@@ -187,13 +197,16 @@ class Defragmenter:
             self.abandon("the log no longer has the entries that the copy needs: try again")
             return
         entries = split_entries(payload)
-        if entries[0][0] != self.new.machine.applied_index + 1:
+        first_index, _, _ = entries[0]
+        if first_index != self.new.machine.applied_index + 1:
             return
         target = self.state.machine.applied_index
         if batch := [entry for entry in entries[: self.new.entries_max] if entry[0] <= target]:
             if self._write(partial(self.new.apply, batch, respond=False)):
                 self.debt.pay(sum(len(data) for _, _, data in batch))
-                self.finishing |= batch[-1][0] >= self.fetching_to
+                last_index, _, _ = batch[-1]
+                if last_index >= self.fetching_to:
+                    self.finishing = True
             hit("defrag-caught")
         self.catch_up()
 

@@ -25,7 +25,9 @@ class Outside:
     """The link and storage functions, bound to this node's paths and settings."""
 
     def __init__(self, start: Start) -> None:
-        config, layout, root = start.config, start.layout, Path(start.layout.state)
+        config = start.config
+        layout = start.layout
+        root = Path(start.layout.state)
         self.counters = SharedCounters(layout.counters)
         self.listen = lambda: Router(layout.applier_socket)
         self.connect = lambda: Dealer.connect(layout.consensus_socket)

@@ -78,7 +78,8 @@ def check(outside: Outside) -> QuarantineFile | None:
 
     After a repair, clears the shared counters so that the gateways open the new database.
     """
-    quarantine_file, counters = outside.read_quarantine(), outside.counters
+    quarantine_file = outside.read_quarantine()
+    counters = outside.counters
     if quarantine_file is None and counters.get(QUARANTINE):
         if counters.get(GENERATION) == outside.current_generation():
             enter(outside, "a process found damage but could not write the quarantine file")

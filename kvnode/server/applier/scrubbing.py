@@ -48,7 +48,9 @@ class Scrubbing:
             rate = max(BYTES_PER_SECOND_MIN, int(self.state.machine.used_bytes() / self.period) + 1)
             scrubber = self.scrubber = self.outside.scrubber(opened.store, rate, now)
             self.next_pass_at = now + self.period
-        for finding in () if scrubber.passes else scrubber.slice(now):
+        is_between_passes = scrubber.passes > 0
+        findings = () if is_between_passes else scrubber.slice(now)
+        for finding in findings:
             self.findings += 1
             self.last_finding = str(finding)
             log.error(

@@ -30,9 +30,9 @@ SLOW_US = 1_000_000
 UNCHECKED_BYTES = 16384
 FULL_SECONDS = 1.0          # how long a member's DISK_FULL holds
 SEEN_SECONDS = 3 * PING_SECONDS
-DELETES_PART = 4            # of a segment, which is kept for deletes and compaction
-ELECTIONS_PART = 64         # of a segment, which is kept for votes and Raft's own entries
-LARGE_PART = 64             # of the reserve: a larger proposal is assumed to add data
+DELETES_PART = 4            # 1/4 of a segment is kept for deletes and compaction
+ELECTIONS_PART = 64         # 1/64 of a segment is kept for votes and Raft's own entries
+LARGE_PART = 64             # a proposal above 1/64 of the reserve is assumed to add data
 
 
 class DiskMonitor:
@@ -83,16 +83,19 @@ class DiskMonitor:
 
     def check_space(self) -> None:
         """Update `shortage` and `has_ample_space`."""
-        free, reserve, segment = self.space.free(), self.space.reserve, self.wal.segment_bytes
-        room, of_log = self.wal.room_bytes(), Shortage.NONE
+        free = self.space.free()
+        reserve = self.space.reserve
+        segment = self.wal.segment_bytes
+        room = self.wal.room_bytes()
+        log_shortage = Shortage.NONE
         if room < self.needed_bytes and free < segment:
-            of_log = Shortage.ALL
+            log_shortage = Shortage.ALL
         elif free < reserve // 2 or (room < segment // DELETES_PART and free < segment + reserve):
-            of_log = Shortage.SOME
-        self.counters.set(LOG_SHORTAGE, of_log)
-        shortage = Shortage(max(of_log, self.counters.get(SHORTAGE)))
+            log_shortage = Shortage.SOME
+        self.counters.set(LOG_SHORTAGE, log_shortage)
+        shortage = Shortage(max(log_shortage, self.counters.get(SHORTAGE)))
         if shortage and not self.shortage:
-            log.error(self.space.text() if of_log else DATABASE_FULL_TEXT)
+            log.error(self.space.text() if log_shortage else DATABASE_FULL_TEXT)
         elif self.shortage and not shortage:
             log.info("the disk has free space again: writes are accepted")
         self.shortage = shortage
@@ -110,10 +113,17 @@ class DiskMonitor:
     def check_quorum(self) -> None:
         """Make the gateways refuse writes if the voters that have space are no quorum."""
         voters, full = self.node.configuration.voters, self.full_peers
-        able = [m for m in voters if m not in full and (
-            not self.shortage if m == self.node.id else self.members.seen_within(m, SEEN_SECONDS))]
-        is_short = len(able) <= len(voters) // 2 and any(m in full for m in voters)
+        able = [voter for voter in voters if self.can_write(voter)]
+        is_short = len(able) <= len(voters) // 2 and any(voter in full for voter in voters)
         self.counters.set(QUORUM_SHORTAGE, Shortage.SOME if is_short else Shortage.NONE)
+
+    def can_write(self, member: int) -> bool:
+        """Return whether a member is reachable and has disk space."""
+        if member in self.full_peers:
+            return False
+        if member == self.node.id:
+            return not self.shortage
+        return self.members.seen_within(member, SEEN_SECONDS)
 
     def retry_spares(self) -> None:
         """Resume preparing spare segments once a full disk has space again."""

@@ -125,7 +125,8 @@ class LeaseRequests:
     def on_response(self, frame: Incoming) -> None:
         """Pass the leader's response on to the gateway."""
         forwarded = Forwarded.decode(frame.payload)
-        number, answer = forwarded.number, LeaseAnswer.decode(forwarded.payload)
+        number = forwarded.number
+        answer = LeaseAnswer.decode(forwarded.payload)
         if answered := next((r for r in self.open if r.sent_to and r.number == number), None):
             answered.check(answer)
             self.respond(answered, answer)

@@ -90,8 +90,9 @@ class LeaseKeeper:
             self.requests.add(peer, kind, LeaseQuery.decode(payload))
             return
         changes = LeaseChanges.decode(payload)
-        first, self.reported = self.reported is None, changes.applied_index
-        if first:
+        is_first_report = self.reported is None
+        self.reported = changes.applied_index
+        if is_first_report:
             self.empty = changes.count == 0
             self.table_index = changes.applied_index
         elif self.lessor.loaded:
@@ -214,8 +215,12 @@ class LeaseKeeper:
         for request in self.requests.open:
             if request.kind == Frame.KEEP_ALIVE:
                 lessor.renew(request.query.ids, now, count=False)
-        while self.appended and self.appended[0][0] <= self._known_index():
-            lessor.on_applied(self.appended.popleft()[1])
+        while self.appended:
+            index, work = self.appended[0]
+            if index > self._known_index():
+                break
+            self.appended.popleft()
+            lessor.on_applied(work)
         if lessor.clock.count:
             for work in lessor.work(now):
                 self._propose(work)
@@ -241,11 +246,12 @@ class LeaseKeeper:
             if request.round is None and not sole:
                 request.round = self.next_round
                 new_round = True
-            late = not sole and (request.round or request.need > applied)
-            if not late and complete and self._answer(request):
-                answered.add(request)
-            elif late and not request.round:
+            if not sole and request.round:
+                continue        # a quorum has yet to confirm that this member leads
+            if not sole and request.need > applied:
                 self.loop.turn_within(POLL_SECONDS)
+            elif complete and self._answer(request):
+                answered.add(request)
         if new_round:
             self.node.read_index(self.next_round)
             self.next_round += 1
@@ -257,8 +263,8 @@ class LeaseKeeper:
         now = self.loop.clock_us()
         lessor, ids = self.lessor, request.query.ids
         if request.kind == Frame.KEEP_ALIVE:
-            values, clear = lessor.renew(ids, now, count=not request.waits)
-            if clear:
+            values, needs_checkpoint = lessor.renew(ids, now, count=not request.waits)
+            if needs_checkpoint:
                 request.waits = True
                 work = lessor.clearing(ids)
                 if work is not None:

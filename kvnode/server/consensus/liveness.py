@@ -35,7 +35,7 @@ SLOW_DISK_SECONDS = 5.0     # a working disk may take this long for one read or 
 
 
 class LivenessWatch:
-    """Never finds a stall in a cluster of one member."""
+    """Checks the applier and the log's disk at each tick, unless the member has no peers."""
 
     def __init__(
         self, config: Config, loop: Loop, node: Node, members: MemberLinks,
@@ -58,9 +58,11 @@ class LivenessWatch:
         counters.set(CONSENSUS_LIVENESS, loop.clock_us())
 
     def on_tick(self) -> None:
-        now_us, node, net = self.loop.clock_us(), self.node, self.members.net
+        node, net = self.node, self.members.net
+        now_us = self.loop.clock_us()
         now = now_us / 1e6
-        is_late, self.ticked_at = now - self.ticked_at > self.late_seconds, now
+        is_late = now - self.ticked_at > self.late_seconds
+        self.ticked_at = now
         if net is None:
             self.reported_at = now
             self.counters.set(CONSENSUS_LIVENESS, now_us)
@@ -69,7 +71,8 @@ class LivenessWatch:
             metrics.HEARTBEAT_FAILURES.add()
         if self.starting:
             reached = [MemberID(m) for m in net.reached() if m in self.members.admitted]
-            self.starting = not (reached and node.report_reached(reached))
+            if reached and node.report_reached(reached):
+                self.starting = False
         stalled = self.applier_stall(now) > self.stall_seconds / 2
         if not stalled:
             self.counters.set(CONSENSUS_LIVENESS, now_us)
@@ -83,8 +86,9 @@ class LivenessWatch:
     def applier_stall(self, now: float) -> float:
         """Return the seconds for which the applier has had work, but has made no progress."""
         applier = self.applier
-        applied, turned_at = report = (
-            self.counters.get(APPLIED), self.counters.get(APPLIER_LIVENESS))
+        applied = self.counters.get(APPLIED)
+        turned_at = self.counters.get(APPLIER_LIVENESS)
+        report = (applied, turned_at)
         is_idle = applier.peer is not None and applier.sent_commit <= applied
         if is_idle or report != self.report:
             self.report, self.reported_at = report, now

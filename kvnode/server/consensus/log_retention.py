@@ -17,7 +17,7 @@ from kvnode.server.consensus.snapshots import SnapshotTransfers
 from kvnode.storage.log.log import Log
 
 TAIL_BYTES = 64 * MIB           # kept in a cluster
-TIGHT_PART = 4                  # of the tail on a nearly full disk, so that two segments suffice
+TIGHT_PART = 4                  # a nearly full disk keeps 1/4 of the tail, which fits two segments
 LAGGING_BYTES = 512 * MIB       # the most that a leader keeps for lagging followers
 STEP_BYTES = 4 * MIB
 

@@ -63,12 +63,14 @@ class Sender:
         self._window = self.chunk_bytes * self.chunks_max
         self._probing = True
         self._round = 1
-        self._at = 0
+        self._at = 0                     # the offset of the next chunk
         self._contact_at = self._progress_at = self.started
         self._sent_at = self.started - RETRY_SECONDS
 
     def on_ack(self, ack: ChunkAck, now: float) -> None:
-        if (ack.index, ack.term, ack.file) != self.name[:3] or self.outcome != Outcome.RUNNING:
+        name = self.name
+        is_for_this_file = (ack.index, ack.term, ack.file) == (name.index, name.term, name.file)
+        if not is_for_this_file or self.outcome != Outcome.RUNNING:
             return
         self._contact_at = now
         if ack.state == ChunkState.COMPLETE:
@@ -78,7 +80,8 @@ class Sender:
         elif self._probing and ack.round == self._round:
             if ack.received != self.received:
                 self._progress_at = now
-            self.setbacks += ack.received < self.received
+            if ack.received < self.received:
+                self.setbacks += 1
             if self.setbacks > SETBACKS_MAX:
                 self.outcome = Outcome.FAILED
             self._probing = False
@@ -95,11 +98,10 @@ class Sender:
         """Check the timeouts, and either fail or probe again."""
         if self.outcome != Outcome.RUNNING:
             return
+        awaits_ack = self._at > self.received or self.received == self.name.size
         if now - self._contact_at > SILENCE_SECONDS or now - self._progress_at > STUCK_SECONDS:
             self.outcome = Outcome.FAILED
-        elif (self._at > self.received or self.received == self.name.size) and (
-            now - self._sent_at > RETRY_SECONDS and not self._probing
-        ):
+        elif awaits_ack and not self._probing and now - self._sent_at > RETRY_SECONDS:
             self._probing = True
             self._round += 1
 
@@ -177,8 +179,9 @@ class Receiver:
 
     def holds(self, index: int, term: int) -> bool:
         """Return whether this snapshot is complete, verified and durable."""
-        complete = self._phase == _Phase.COMPLETE
-        return complete and self.name is not None and self.name[:2] == (index, term)
+        if self.name is None or self._phase != _Phase.COMPLETE:
+            return False
+        return (self.name.index, self.name.term) == (index, term)
 
     def claim(self) -> None:
         """Protect the complete file from being replaced while Raft handles it."""
@@ -199,7 +202,9 @@ class Receiver:
         name = FileName(chunk.index, chunk.term, chunk.file, chunk.size)
         if name != self.name:
             if not self._may_replace(name, now):
-                return [(sender, ChunkAck(*name[:3], 0, 0, chunk.round, ChunkState.UNWANTED))]
+                ack = ChunkAck(name.index, name.term, name.file, received=0, arrived=0,
+                               round=chunk.round, state=ChunkState.UNWANTED)
+                return [(sender, ack)]
             self.name, self._phase = name, _Phase.OPENING
             self._queued = self._written = 0
             self._disk.begin(name)
@@ -220,7 +225,8 @@ class Receiver:
             return False
         if self.name is None or now - self._contact_at > STALE_SECONDS:
             return True
-        return name[:2] > self.name[:2] and self._phase != _Phase.CHECKING
+        is_newer = (name.index, name.term) > (self.name.index, self.name.term)
+        return is_newer and self._phase != _Phase.CHECKING
 
     def _finish_if_whole(self) -> None:
         if self.name is not None and self._queued == self.name.size:
@@ -230,7 +236,8 @@ class Receiver:
     def _ack(self) -> list[Response]:
         assert self.name is not None
         state = ChunkState.COMPLETE if self._phase == _Phase.COMPLETE else ChunkState.WANTED
-        ack = ChunkAck(*self.name[:3], self._written, self._queued, self._round, state)
+        ack = ChunkAck(self.name.index, self.name.term, self.name.file, received=self._written,
+                       arrived=self._queued, round=self._round, state=state)
         return [(self.sender, ack)]
 
     # --- results from the disk; those for a file that has been replaced are ignored --------------

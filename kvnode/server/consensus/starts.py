@@ -146,7 +146,9 @@ class Starts:
             self.members.send(member, PeerFrame.STARTED, self.own(record).encode(), urgent=True)
 
     def on_accepted(self, frame: Incoming) -> None:
-        accepted, member, net = StartAccepted.decode(frame.payload), frame.sender, self.members.net
+        accepted = StartAccepted.decode(frame.payload)
+        member = frame.sender
+        net = self.members.net
         if accepted.incarnation != self.start.incarnation or not net or member not in net.reached():
             return
         if not self.checked:
@@ -164,7 +166,9 @@ class Starts:
 
     def on_started(self, frame: Incoming) -> None:
         """Check another member's starts, and respond."""
-        started, member, net = Started.decode(frame.payload), frame.sender, self.members.net
+        started = Started.decode(frame.payload)
+        member = frame.sender
+        net = self.members.net
         assert net is not None
         known = self.known.get(member, 0)
         if not started.includes(known):
@@ -178,9 +182,11 @@ class Starts:
 
     def learn(self, starts: Mapping[int, int]) -> None:
         """Remember those of these incarnations that are later than the known ones."""
-        later = {member: incarnation for member, incarnation in starts.items()
-                 if member != self.start.member
-                 and later_start(incarnation, known := self.known.get(member, 0)) != known}
+        later = {}
+        for member, incarnation in starts.items():
+            known = self.known.get(member, 0)
+            if member != self.start.member and later_start(incarnation, known) != known:
+                later[member] = incarnation
         if later:
             self.known.update(later)
             self.files.save(self.known)

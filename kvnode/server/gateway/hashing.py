@@ -53,7 +53,8 @@ class Hashes:
         reader = self.view.snapshot()
         first_slice = self.job is None
         if self.job is None or self.reader is not reader:   # a new generation has a new reader
-            self.job, self.reader = HashKeys(reader, revision, whole), reader
+            self.job = HashKeys(reader, revision, whole)
+            self.reader = reader
         job = self.job
         if job.step(HASH_WORK):
             self.job = self.reader = None

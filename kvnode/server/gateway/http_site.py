@@ -90,7 +90,9 @@ class HttpSite:
         """Return the body of /metrics. The parts that take milliseconds run in a thread."""
         metrics.SCRAPES.add()
         self.publish()
-        member, facts, keys = self.member, self.facts(), 0
+        member = self.member
+        facts = self.facts()
+        keys = 0
         if member.view.store is not None and not facts.quarantine:
             with member.view.begin_read() as txn:
                 _, keys = counts.total(txn)

@@ -138,7 +138,8 @@ class ProtocolSniffer(asyncio.BufferedProtocol):
             (port.http1_only or listener.http1)(transport, self.first)
             return
         transport.set_write_buffer_limits(WRITE_HIGH, WRITE_LOW)
-        tls, certificate = port.certificates, transport.get_extra_info("peercert")
+        tls = port.certificates
+        certificate = transport.get_extra_info("peercert")
         user = named_user(tls.options.cert_auth, certificate) if tls else ""
         peer = transport.get_extra_info("peername")
         connection = Connection(listener.http2, transport, web=bool(tls), name=user.encode(),

@@ -40,6 +40,16 @@ class Attempt(NamedTuple):
     """Gets whether the password matches, or None if the login was dropped unchecked."""
 
 
+class _Rank(NamedTuple):
+    """Orders the logins of one address. The lowest goes first."""
+
+    is_known_wrong: bool
+    connection_attempts: int
+    name_has_many_attempts: bool
+    is_not_root: bool
+    negated_arrival: int
+
+
 def _traits(attempt: Attempt) -> tuple[str, Hashable, Hashable]:
     """Returns the keys that count an attempt's address, connection and user name."""
     source = source_of(host_of(attempt.peer))
@@ -52,7 +62,7 @@ def _guess(attempt: Attempt) -> int:
 
 class LoginQueue:
     def __init__(self) -> None:
-        self.waiting: dict[str, list[tuple[tuple[int, ...], Attempt]]] = {}
+        self.waiting: dict[str, list[tuple[_Rank, Attempt]]] = {}
         """The logins of each address with their ranks, the best first."""
         self.size = 0
         self.counts: Counter[Hashable] = Counter()
@@ -64,18 +74,25 @@ class LoginQueue:
         if len(counts) > COUNTS_MAX:
             self.counts = counts = Counter({key: n // 2 for key, n in counts.items() if n > 1})
         source, connection, name = traits = _traits(attempt)
-        rank = (_guess(attempt) in counts, counts[connection], counts[name] > FEW_ATTEMPTS,
-                attempt.name != "root", -next(self.arrivals))
+        rank = _Rank(
+            is_known_wrong=_guess(attempt) in counts,
+            connection_attempts=counts[connection],
+            name_has_many_attempts=counts[name] > FEW_ATTEMPTS,
+            is_not_root=attempt.name != "root",
+            negated_arrival=-next(self.arrivals),
+        )
         counts.update(traits)
         insort(self.waiting.setdefault(source, []), (rank, attempt))
         self.size += 1
         if self.size <= PASSWORDS_WAITING_MAX:
             return None
-        return self._remove(max(self.waiting, key=counts.__getitem__), -1)
+        busiest = max(self.waiting, key=counts.__getitem__)
+        return self._remove(busiest, position=-1)
 
     def take(self) -> Attempt:
         """Removes and returns the most preferred login. One must be waiting."""
-        return self._remove(min(reversed(self.waiting), key=self.counts.__getitem__), 0)
+        quietest = min(reversed(self.waiting), key=self.counts.__getitem__)
+        return self._remove(quietest, position=0)
 
     def _remove(self, source: str, position: int) -> Attempt:
         _, attempt = self.waiting[source].pop(position)

@@ -25,8 +25,8 @@ from kvnode.base.config import Config
 from kvnode.base.limits import GIB, KIB, MIB
 from kvnode.server.gateway.turns import QUIET_SECONDS, seconds_to_next
 
-# Parts of the limit.
-ACCOUNTED = 0.625       # the accounts; a fifth as much again is for requests in execution
+# Fractions of --max-all-clients-bytes.
+ACCOUNTED = 0.625       # for the accounts; requests in execution may take another 0.125
 COLLECT_AT = 0.5        # free memory is returned to the system
 EVICT_AT = 0.95
 EVICT_TO = 0.8
@@ -108,7 +108,7 @@ class MemoryGuard:
         self.schedule = schedule
 
     def pause_seconds(self) -> float:
-        """Return the time between ticks. It is too short for libzmq to fill the free memory."""
+        """Return the time between ticks. libzmq can't fill the free memory in that time."""
         if self.now() < self.busy_until:
             return TICK_SECONDS
         if not self.sockets.count:

@@ -35,6 +35,7 @@ from kvnode.server.gateway.member import LocalMember
 from kvnode.server.gateway.slow_log import Client, SlowLog
 
 TURN_REQUESTS = 64      # per connection
+NO_SESSION = 0
 
 
 def _guarded(
@@ -57,7 +58,19 @@ def _peer_of(conns: NativeConnections, conn: int, generation: int) -> Peer:
 
 @dataclass
 class Handshake:
-    """Handles one HELLO: checks the version, logs the user in, and resumes or opens a session."""
+    """Handles one HELLO: checks the version, logs the user in, and resumes or opens a session.
+
+    A step that has to wait passes the next one as a callback. The steps run in this order. Those
+    that a client doesn't need are skipped, and each but the last may `reject` the client.
+
+        start               checks the version
+        log_in              checks the token or the password, after a read index
+        on_login            receives the result for a password
+        find_session        looks for the client's session in this member's database
+        find_session_again  repeats that after a read index, because this member may lag
+        open_session        proposes a new session
+        accept              responds to the client
+    """
 
     conns: NativeConnections
     conn: int
@@ -66,6 +79,10 @@ class Handshake:
     batch_bytes_max: int
     login: Login | None = None
     """Set if the client has shown a token, which may expire."""
+    peer: Peer = field(init=False)
+    hello: kvnodepb.Hello = field(init=False)
+    user: int = field(init=False)
+    token: str = field(init=False)
 
     def reject(self, code: int, detail: str = "") -> None:
         self.conns.reject(self.conn, self.generation, code, detail.encode())
@@ -94,7 +111,8 @@ class Handshake:
     def log_in(self, code: int) -> None:
         """Identify the user after a read index. Without authentication, everyone is anonymous."""
         hello, users = self.hello, self.member.users
-        user = users.user_of(hello.token.encode(), b"") if users.state()[0] else USER_NOBODY
+        auth_enabled, _ = users.state()
+        user = users.user_of(hello.token.encode(), name=b"") if auth_enabled else USER_NOBODY
         if code:
             self.reject(code, "can't look up the user")
         elif not hello.token:
@@ -118,7 +136,7 @@ class Handshake:
         self.user, self.token = user, token
         hello, member = self.hello, self.member
         if not hello.session and not hello.want_session:
-            self.accept(0)
+            self.accept(NO_SESSION)
         elif member.availability.closed:
             self.reject(Code.QUARANTINED, "no session")
         elif hello.session and member.has_session(hello.session, user):
@@ -139,7 +157,7 @@ class Handshake:
         elif self.hello.want_session:
             self.open_session()
         else:
-            self.accept(0)
+            self.accept(NO_SESSION)
 
     def open_session(self) -> None:
         session = random_u64()
@@ -247,7 +265,8 @@ class NativeAdmin:
             else:
                 respond(Code.UNKNOWN_KIND, b"")
 
-        if self.admission.admit(user, need):
+        refusal = self.admission.admit(user, need)
+        if refusal:
             # This member's database may be lagging, so check again after a read index.
             self.member.wait_read_index(_guarded(
                 self.conns, conn, generation,

@@ -22,7 +22,9 @@ from kvnode.server.gateway.turns import lower_thread_priority
 
 BYTES_MAX = 72
 """bcrypt ignores anything after this."""
-COST_DEFAULT, COST_MIN, COST_MAX = 10, 4, 31
+COST_DEFAULT = 10
+COST_MIN = 4
+COST_MAX = 31
 
 
 class Passwords:

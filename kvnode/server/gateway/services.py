@@ -63,7 +63,7 @@ class Services:
         self.kv = KvMethods(writer, proposer, self.wake, held_bytes_max=HELD_BYTES_MAX)
         proposer.complete_grants(random_u64(), lease_ttl_min(config))
         for path, number, streams in METHODS:
-            http2.route(path, self.kv, number, False, streams)
+            http2.route(path, self.kv, number, server_streams=streams)
         publish_bytes_max = min(PUBLISH_MESSAGE_BYTES_MAX, config.one_client_bytes)
         http2.allow_large(Kind.PUBLISH.request.rpc, publish_bytes_max)
         health = attach(http2, node, self)

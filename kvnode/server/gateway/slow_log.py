@@ -23,7 +23,7 @@ import asyncio
 import logging
 from collections import deque
 from collections.abc import Callable
-from typing import Any
+from typing import Any, NamedTuple
 
 from kvnode._core.gateway.slow_requests import SlowRequests, outline
 from kvnode._core.http2.connection import Http2
@@ -156,7 +156,9 @@ class SlowLog:
         for path, took_us, status, client in calls:
             self._add(path, took_us, Grpc(status).name, client, {})
         lines, missed = self._lines, self._requests.missed + count - len(calls)
-        self._lines, self._requests.missed, self._requests.room = [], 0, LINES_MAX
+        self._lines = []
+        self._requests.missed = 0
+        self._requests.room = LINES_MAX
         for head, client, details, times in lines:
             stages = self._stage_fields(*times) if times else {}
             fields = head | self._client_fields(*client) | details | stages
@@ -180,23 +182,33 @@ class SlowLog:
                 **{stage: _seconds(us) for stage, us in spent.items()}}
 
 
+class _Occurrences(NamedTuple):
+    """How often a field occurs in a message, and its first and last value."""
+
+    times: int
+    first: memoryview
+    last: memoryview
+
+
 def key_fields(kind: int, body: bytes) -> Fields:
-    """Returns the key range of a request. One with several parts has that of its first."""
+    """Returns the key range of a request. For a request with parts, it is the first part's."""
     fields: Fields = {}
     if kind not in _MESSAGES:
         return fields
-    schema, data = _MESSAGES[kind].DESCRIPTOR, memoryview(body)
+    schema = _MESSAGES[kind].DESCRIPTOR
+    data = memoryview(body)
     while schema is not None:
-        found = {schema.fields_by_number[number].name: field
+        found = {schema.fields_by_number[number].name: _Occurrences(*field)
                  for number, field in outline(data).items() if number in schema.fields_by_number}
         if "key" in schema.fields_by_name:
-            return {name.replace("_", "-"): log_text(bytes(found[name][2]))
+            return {name.replace("_", "-"): log_text(bytes(found[name].last))
                     for name in ("key", "range_end") if name in found} | fields
         parts = [name for name in _PARTS + _OPERATIONS if name in found]
-        fields.setdefault("parts", sum(found[name][0] for name in parts))
+        fields.setdefault("parts", sum(found[name].times for name in parts))
         if not parts:
             return fields
-        schema, data = schema.fields_by_name[parts[0]].message_type, found[parts[0]][1]
+        schema = schema.fields_by_name[parts[0]].message_type
+        data = found[parts[0]].first
     return {"key": log_text(bytes(data))} | fields      # a key that a publication deletes
 
 

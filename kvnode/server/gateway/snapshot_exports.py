@@ -151,8 +151,11 @@ class Export:
             while pages := self.exporter.read(CHUNK_BYTES // 2):
                 digest.update(pages)
                 for at in range(0, len(pages), CHUNK_BYTES):    # large values make long pages
-                    data, now = pages[at : at + CHUNK_BYTES], time.monotonic()
-                    due = min(max(due, now), now + GRACE_SECONDS) + len(data) / BYTES_PER_SECOND
+                    data = pages[at : at + CHUNK_BYTES]
+                    now = time.monotonic()
+                    # A fast client saves up time for a pause, but at most GRACE_SECONDS.
+                    due = min(max(due, now), now + GRACE_SECONDS)
+                    due += len(data) / BYTES_PER_SECOND
                     self._send_or_spool(data, due)
             if self.stopped:        # the exporter may have returned early
                 raise self.stopped
@@ -171,7 +174,8 @@ class Export:
                     self._send(data)
                     return
                 self._send(self.spool.pop(CHUNK_BYTES))
-            free, rest = self.disk.free(), self.unsent_bytes - self.spool.unread
+            free = self.disk.free()
+            rest = self.unsent_bytes - self.spool.unread
             if free - rest >= self.free_bytes_min + self.disk.reserve:
                 with suppress(OSError):     # a failing disk is like a full one
                     self.spool.push(data)

@@ -62,7 +62,10 @@ class SimpleTokens:
     def login_of(self, token: bytes) -> Login:
         """Return the token's user, or USER_UNRESOLVED if this member does not know the token."""
         found = self.stored.get(TOKEN + digest(token))
-        return Login(_RECORD.unpack_from(found)[0] if found else USER_UNRESOLVED)
+        if not found:
+            return Login(USER_UNRESOLVED)
+        user, _, _ = _RECORD.unpack_from(found)
+        return Login(user)
 
     def issue(self, user: int, name: str, done: Callable[[int, str], None]) -> None:
         """Call done(code, token) for an authenticated user. The token is valid if code is OK."""

@@ -90,10 +90,12 @@ class Users(StoredUsers):
     def log_in(
         self, name: str, password: str, peer: Peer, done: Callable[[int, str, int], None]
     ) -> None:
-        if not self.state()[0]:
+        auth_enabled, _ = self.state()
+        if not auth_enabled:
             done(Code.AUTH_NOT_ENABLED, "", 0)
             return
-        # These wait in the queue. A longer name matches no user, and bcrypt ignores the rest.
+        # Both are cut, so that a queued login takes little memory. The outcome stays the same: a
+        # name above the limit matches no user, and bcrypt ignores the rest of a password.
         name, password = name[: NAME_BYTES_MAX + 1], password[:BYTES_MAX]
         found = self.user(name)
 

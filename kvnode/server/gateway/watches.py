@@ -55,7 +55,7 @@ class Watching:
         self.watches = WatchCalls(self.hub, admission)
         self.has_work = False
         self.timer_due_us: int | None = None
-        http2.route(WATCH, self.watches, 0, True, True)
+        http2.route(WATCH, self.watches, number=0, client_streams=True, server_streams=True)
         turns.on_drain.append(self.drain)
 
     def turn(self) -> None:

@@ -63,7 +63,7 @@ LOOKUP_SECONDS = 30.0       # for a resolver that hangs; normally it gives up ea
 FRESH_SECONDS = 0.5         # a lookup that takes longer is replaced by the previous answer
 VOUCHES_SECONDS = 60.0      # how long an answer can vouch for a peer's address
 LOG_SECONDS = 1.0
-LOG_AGAIN_SECONDS = 60.0
+LOG_SAME_REFUSAL_SECONDS = 60.0
 ACCEPT_AGAIN_SECONDS = 0.5
 HANDSHAKES_MAX = 256
 LINKS_MAX = 1024
@@ -85,7 +85,7 @@ class Relay:
         self.addresses, self.names = Resolver(addresses_of), Resolver(names_of)
         self.failures: dict[Address, str] = {}
         """The last logged reason why a connection to each member failed."""
-        self.refused, self.refused_at = ("", ""), -LOG_AGAIN_SECONDS
+        self.refused, self.refused_at = ("", ""), -LOG_SAME_REFUSAL_SECONDS
         """The last logged refusal as (host, reason), and its time."""
 
     async def run(
@@ -166,7 +166,7 @@ class Relay:
 
     def _log_refusal(self, host: str, why: str) -> None:
         """Logs a refusal, unless one was just logged. Peers keep retrying."""
-        pause = LOG_AGAIN_SECONDS if (host, why) == self.refused else LOG_SECONDS
+        pause = LOG_SAME_REFUSAL_SECONDS if (host, why) == self.refused else LOG_SECONDS
         if self.loop.time() >= self.refused_at + pause:
             self.refused, self.refused_at = (host, why), self.loop.time()
             connection_errors.log.warning(
