@@ -94,6 +94,7 @@ STOP_SECONDS = 5.0
 RESTARTS_MAX = 6
 RESTARTS_SECONDS = 10.0
 FAULTS_MAX = 3
+FAULTS_FORGOTTEN_SECONDS = 7 * 24 * 3600.0
 BACKOFF = Backoff(0.05, 5.0)
 EXPOSED = ("gateway", "relay")
 """The roles that strangers can reach (invariant 4)."""
@@ -111,7 +112,10 @@ class Child:
     status_fd: int = -1
     ready: bool = False
     deaths: list[float] = field(default_factory=list)
+    """When the process has failed within the last RESTARTS_SECONDS."""
     faults: int = 0
+    """The applier's recent deaths by CRASH_SIGNALS, which suggest a damaged database."""
+    last_fault_at: float = 0.0
     start_at: float = 0.0
     """When the process was started, or will be if there is none."""
     crashes: int = 0
@@ -124,6 +128,17 @@ class Child:
         pause = BACKOFF.pause(self.crashes - 1, random_fraction()) if self.crashes else 0.0
         self.crashes += 1
         return pause
+
+    def count_fault(self, now: float, scrub_period: float) -> None:
+        """Adds to `faults`. After a long time without a fault, the count starts again.
+
+        A damaged page would have crashed the scrubber in that time, so the earlier faults had
+        another cause.
+        """
+        if now - self.last_fault_at > max(FAULTS_FORGOTTEN_SECONDS, 2 * scrub_period):
+            self.faults = 0
+        self.faults += 1
+        self.last_fault_at = now
 
     @property
     def title(self) -> str:
@@ -421,7 +436,7 @@ class Supervisor:
         now = time.monotonic()
         child.deaths = [t for t in child.deaths if now - t < RESTARTS_SECONDS] + [now]
         if -status in CRASH_SIGNALS and child.role == "applier":
-            child.faults += 1
+            child.count_fault(now, self.config.scrub_period)
             if child.faults >= FAULTS_MAX and self._quarantine(child):
                 return ""
             if child.faults >= FAULTS_MAX:

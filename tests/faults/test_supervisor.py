@@ -12,7 +12,7 @@ import pytest
 
 from kvnode.client.client import Client
 from kvnode.server.process import EXIT_NO_SPACE
-from kvnode.server.supervisor import RESTARTS_MAX, RESTARTS_SECONDS, Child, Supervisor
+from kvnode.server.supervisor import FAULTS_MAX, RESTARTS_MAX, RESTARTS_SECONDS, Child, Supervisor
 from tests.support.cluster import Cluster, serving
 from tests.support.node import Node
 from tests.support.process import descendants
@@ -82,6 +82,24 @@ def test_the_pause_doubles_until_a_gateway_has_run_for_long() -> None:
     for limit in (0, 0.05, 0.1, 0.2, 0.4, 0.8, 1.6, 3.2, 5, 5):
         assert limit / 2 <= child.back_off(1) <= limit
     assert child.back_off(RESTARTS_SECONDS) == 0
+
+
+@pytest.mark.parametrize(("days_apart", "scrub_days", "quarantines"), [
+    (0, 0, True), (6, 1, True), (60, 1, False), (60, 0, False), (60, 60, True),
+])
+def test_rare_crashes_are_not_taken_for_damage(
+    monkeypatch: pytest.MonkeyPatch, days_apart: int, scrub_days: int, quarantines: bool
+) -> None:
+    day = 24 * 3600
+    clock = Mock()
+    monkeypatch.setattr("kvnode.server.supervisor.time", clock)
+    supervisor = Mock()
+    supervisor.config.scrub_period = scrub_days * day
+    child = Child("applier")
+    for crash in range(FAULTS_MAX):
+        clock.monotonic.return_value = crash * days_apart * day
+        assert not Supervisor._reason_to_stop(supervisor, child, -signal.SIGSEGV)
+    assert supervisor._quarantine.called == quarantines
 
 
 def test_only_frequent_crashes_stop_the_node() -> None:
