@@ -32,33 +32,14 @@ from kvnode._core.codec.messages import decode_fields
 from kvnode._core.etcd_files.bolt_reader import BoltReader
 from kvnode.base.errors import CallerError, CorruptionError
 from kvnode.etcd_files.buckets import decode_member, read_members
-from kvnode.etcd_files.wal import MEMBERSHIP_ENTRY, NORMAL_ENTRY, Entry, read_log, split
+from kvnode.etcd_files.wal import Entry, read_log, split
 from kvnode.net.members import Member
 from kvnode.state.members import MemberTable
 
 _SNAPSHOT = re.compile(r"[0-9a-f]{16}-([0-9a-f]{16})\.snap")
 _ATTRIBUTES = re.compile(rb"/0/members/([0-9a-f]{1,16})/attributes")
+_REMOVE, _UPDATE, _ADD_LEARNER = 1, 2, 3
 _MALFORMED = ValueError, KeyError, TypeError, AttributeError, RecursionError
-
-# The types of raftpb.ConfChange.
-_REMOVE = 1
-_UPDATE = 2
-_ADD_LEARNER = 3
-
-# Protobuf field numbers.
-_V2_METHOD = 2
-_V2_PATH = 3
-_V2_VALUE = 4
-_CHANGE_TYPE = 2
-_CHANGE_NODE = 3
-_CHANGE_CONTEXT = 4
-_FILE_CRC = 1
-_FILE_DATA = 2
-_SNAPSHOT_STORE = 1
-_SNAPSHOT_METADATA = 2
-_METADATA_CONFIGURATION = 1
-_CONFIGURATION_VOTERS = 1
-_CONFIGURATION_LEARNERS = 2
 
 
 @dataclass
@@ -82,30 +63,26 @@ class Members:
 
         ever_added: the ids that etcd is known to have accepted, if it has applied this entry.
         """
-        if entry.type == NORMAL_ENTRY:
+        if entry.type == 0:
             self._publish(entry)
-        elif entry.type == MEMBERSHIP_ENTRY:
+        elif entry.type == 1:
             self._change(entry, ever_added)
         else:
             raise CallerError(f"log entry {entry.position} is a membership change that kvnode does "
                               "not support; start etcd once more, stop it, and try again")
 
     def _publish(self, entry: Entry) -> None:
-        """Applies a v2 request that sets a member's name and client URLs."""
+        """Applies a v2 request {method = 2, path = 3, value = 4} that names a member."""
         _, strings = split(entry.data)
-        if strings[_V2_METHOD] != b"PUT":
-            return
-        path = _ATTRIBUTES.fullmatch(strings[_V2_PATH])
+        path = _ATTRIBUTES.fullmatch(strings[3]) if strings[2] == b"PUT" else None
         if path and (known := self.rows.get(int(path[1], 16))):
-            row = _member_of(known.id, strings[_V2_VALUE])
+            row = _member_of(known.id, strings[4])
             self.rows[row.id] = known._replace(name=row.name, client_urls=row.client_urls)
 
     def _change(self, entry: Entry, ever_added: set[int] | None) -> None:
-        """Applies a raftpb.ConfChange."""
+        """Applies a raftpb.ConfChange {type = 2, node = 3, context = 4}."""
         numbers, strings = split(entry.data)
-        number = numbers[_CHANGE_NODE]
-        kind = numbers[_CHANGE_TYPE]
-        context = strings[_CHANGE_CONTEXT]
+        number, kind, context = numbers[3], numbers[2], strings[4]
         known = self.rows.get(number)
         if kind == _REMOVE:
             if self.rows.pop(number, None):
@@ -171,7 +148,7 @@ def from_v2_store(snap: Path, wal: Path, index: int, copy: Members) -> Members |
 
 
 def _is_about_members(entry: Entry) -> bool:
-    return entry.type != NORMAL_ENTRY or _ATTRIBUTES.search(entry.data, endpos=100) is not None
+    return bool(entry.type or _ATTRIBUTES.search(entry.data, 0, 100))
 
 
 def _children(node: Any, *path: str) -> dict[str, Any]:
@@ -183,12 +160,12 @@ def _children(node: Any, *path: str) -> dict[str, Any]:
 
 def _read_snapshot(path: Path) -> Members:
     numbers, outer = split(path.read_bytes())
-    if crc32c(outer[_FILE_DATA]) != numbers[_FILE_CRC]:
+    if crc32c(outer[2]) != numbers[1]:
         raise CorruptionError("the snapshot is damaged", str(path))
-    _, snapshot = split(outer[_FILE_DATA])
+    _, snapshot = split(outer[2])
     members = Members()
     try:
-        root = json.loads(snapshot[_SNAPSHOT_STORE])["Root"]
+        root = json.loads(snapshot[1])["Root"]
         for name, node in _children(root, "0", "members").items():
             row = _member_of(int(name, 16), *(one["Value"] for one in _children(node).values()))
             members.rows[row.id] = row
@@ -196,10 +173,6 @@ def _read_snapshot(path: Path) -> Members:
             members.removed.add(_member_of(int(name, 16)).id)
     except _MALFORMED as error:
         raise CorruptionError(f"the v2 store is malformed ({error})", str(path)) from None
-    _, metadata = split(snapshot[_SNAPSHOT_METADATA])
-    roles = decode_fields(metadata[_METADATA_CONFIGURATION], CorruptionError)
-    members.set_roles(
-        voters=[member for role, member in roles if role == _CONFIGURATION_VOTERS],
-        learners=[member for role, member in roles if role == _CONFIGURATION_LEARNERS],
-    )
+    roles = decode_fields(split(snapshot[2])[1][1], CorruptionError)
+    members.set_roles(*([value for tag, value in roles if tag == role] for role in (1, 2)))
     return members

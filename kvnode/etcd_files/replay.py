@@ -21,14 +21,12 @@ from kvnode.base.codes import Kind
 from kvnode.base.errors import CorruptionError
 from kvnode.base.limits import RESTORED_COUNTER_MAX
 from kvnode.etcd_files.buckets import check_record
-from kvnode.etcd_files.wal import NORMAL_ENTRY, Entry, split
+from kvnode.etcd_files.wal import Entry, split
 from kvnode.proto import auth_pb2 as authpb
 from kvnode.proto import kvnodepb_pb2 as kvnodepb
 
 _HEAD = struct.Struct("<QQII")
-_HEADER = 100       # the field of InternalRaftRequest that holds the next two
-_HEADER_USERNAME = 2
-_HEADER_AUTH_REVISION = 3
+_HEADER = 100
 _V2_METHOD = 2      # a request of the v2 API has this field, and its other fields mean other things
 _SESSION = 1
 
@@ -63,7 +61,7 @@ def replay(machine: Machine, store: Store, entries: Iterable[Entry]) -> None:
         ):
             raise CorruptionError(f"log entry {entry.position} of term {entry.term} does not "
                                   "follow the previous one")
-        if entry.type == NORMAL_ENTRY and entry.data:
+        if entry.type == 0 and entry.data:
             groups += _groups(store, entry)
         data = build_batch(groups) if groups else b""
         head = _HEAD.pack(entry.position, entry.term, 0, len(data))
@@ -86,16 +84,13 @@ def _groups(store: Store, entry: Entry) -> list[dict[str, Any]]:
     wanted = [(KINDS[number], found[number])]
     if KINDS[number] in _UNCHECKED:
         return [{"requests": wanted}]
-    header_numbers, header_strings = split(found[_HEADER])
+    revision, names = split(found[_HEADER])
     user = 0
-    if name := header_strings[_HEADER_USERNAME]:
+    if name := names[2]:
         with ReadTxn(store) as txn:
             epoch = int.from_bytes((txn.get(TREE_META, b"rev") or b"")[8:16], "little")
-            user = int.from_bytes((txn.get(TREE_AUTH, USER + name) or b"")[:4], "little")
-        auth_enabled = epoch & 1
-        auth_revision = epoch >> 1
-        is_outdated = number < _ADMIN and header_numbers[_HEADER_AUTH_REVISION] < auth_revision
-        if auth_enabled and (not user or is_outdated):
+            user = int.from_bytes((txn.get(TREE_AUTH, b"u" + name) or b"")[:4], "little")
+        if epoch & 1 and (not user or (number < _ADMIN and revision[3] < epoch >> 1)):
             return []       # etcd refuses a deleted user or an old auth revision
     return [{
         "session": _SESSION, "sequence": entry.position, "lowest": entry.position, "user": user,

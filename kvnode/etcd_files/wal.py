@@ -36,29 +36,7 @@ from kvnode.base.errors import CorruptionError
 
 _NAME = re.compile(r"([0-9a-f]{16})-([0-9a-f]{16})\.wal")
 _SECTOR_BYTES = 512
-
-# The types of records.
-_METADATA = 1
-_ENTRY = 2
-_CRC = 4
-_SNAPSHOT = 5
-
-# The types of entries.
-NORMAL_ENTRY = 0        # a request, or empty
-MEMBERSHIP_ENTRY = 1
-
-# Protobuf field numbers.
-_RECORD_TYPE = 1
-_RECORD_CRC = 2
-_RECORD_DATA = 3
-_METADATA_NODE = 1
-_METADATA_CLUSTER = 2
-_ENTRY_TYPE = 1
-_ENTRY_TERM = 2
-_ENTRY_INDEX = 3
-_ENTRY_DATA = 4
-_SNAPSHOT_INDEX = 1
-_SNAPSHOT_TERM = 2
+_METADATA, _ENTRY, _CRC, _SNAPSHOT = 1, 2, 4, 5
 
 
 def split(message: bytes) -> tuple[dict[int, int], dict[int, bytes]]:
@@ -83,7 +61,7 @@ class _Segment(NamedTuple):
 
 
 class Entry(NamedTuple):
-    """An entry of etcd's log."""
+    """A log entry. Type 0 is a request or empty, and type 1 is a membership change."""
 
     position: int
     """Its index in the log."""
@@ -147,27 +125,26 @@ def _read_segment(
     log: EtcdLog, path: Path, crc: int, after: int, last: bool, wanted: Callable[[Entry], bool]
 ) -> int:
     """Adds a segment's records to `log` and returns the running CRC."""
-    for kind, data, record_crc in _records(path, crc, last):
-        crc = record_crc
+    for kind, data, sum_ in _records(path, crc, last):
+        crc = sum_
         if kind not in (_METADATA, _ENTRY, _SNAPSHOT):
             continue
         numbers, strings = split(data)
         if kind == _METADATA:
-            log.member = numbers[_METADATA_NODE]
-            log.cluster = numbers[_METADATA_CLUSTER]
+            log.member, log.cluster = numbers[1], numbers[2]
         elif kind == _SNAPSHOT:
-            if numbers[_SNAPSHOT_INDEX] <= after:
-                log.note_snapshot(numbers[_SNAPSHOT_INDEX], numbers[_SNAPSHOT_TERM])
-        elif (index := numbers[_ENTRY_INDEX]) > after:
+            if numbers[1] <= after:
+                log.note_snapshot(numbers[1], numbers[2])
+        elif (index := numbers[3]) > after:
             place = index - after - 1
             if place > len(log.entries):
                 raise CorruptionError(f"entries before {index} are missing", str(path))
             del log.entries[place:]
-            entry = Entry(index, numbers[_ENTRY_TERM], numbers[_ENTRY_TYPE], strings[_ENTRY_DATA])
+            entry = Entry(index, numbers[2], numbers[1], strings[4])
             log.entries.append(entry if wanted(entry) else entry._replace(data=b""))
         else:
             log.entries.clear()      # invariant 1 also holds for an entry that is already applied
-            log.terms[index] = numbers[_ENTRY_TERM]
+            log.terms[index] = numbers[2]
     return crc
 
 
@@ -188,16 +165,14 @@ def _records(path: Path, crc: int, last: bool) -> Iterator[tuple[int, bytes, int
             if end + padding > len(content):
                 raise CorruptionError("the record is truncated", str(path), at)
             numbers, strings = split(record)
-            kind = numbers[_RECORD_TYPE]
-            record_crc = numbers[_RECORD_CRC]
-            data = strings[_RECORD_DATA]
+            kind, sum_, data = numbers[1], numbers[2], strings[3]
             if kind == _CRC:
-                if crc and record_crc != crc:
+                if crc and sum_ != crc:
                     raise CorruptionError("the segment does not follow the previous one", str(path))
-                crc = record_crc
+                crc = sum_
             else:
                 crc = crc32c(data, crc)
-                if crc != record_crc:
+                if crc != sum_:
                     raise CorruptionError("the record is damaged", str(path), at)
         except CorruptionError:
             if last and _is_torn(content, at + 8, end + padding):

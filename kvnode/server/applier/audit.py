@@ -41,12 +41,6 @@ _LINES: dict[int, tuple[str, ...]] = {
 }
 """The message, and the names of the request's first fields."""
 
-# Protobuf field numbers.
-_COMPACTION_REVISION = 1
-_GRANT_PERMISSION = 2
-_PERMISSION_TYPE = 1
-_PERMISSION_TEXTS = {2: "key", 3: "range-end"}
-
 Fields = dict[str, object]
 
 
@@ -58,17 +52,13 @@ def log_request(index: int, kind: int, body: bytes, user: int, name: bytes, orig
         parts = decode_fields(body)
         fields |= _texts(parts, dict(enumerate(names, 1)))
         if kind == Kind.COMPACT:
-            fields["revision"] = _number(parts, _COMPACTION_REVISION)
+            fields["revision"] = _number(parts)
         elif kind == Kind.ROLE_GRANT_PERMISSION:
             permission = decode_fields(b"".join(
-                value for number, value in parts
-                if number == _GRANT_PERMISSION and isinstance(value, bytes)))
-            fields["permission"] = _ACCESS.get(_number(permission, _PERMISSION_TYPE), "unknown")
-            fields |= _texts(permission, _PERMISSION_TEXTS)
-    if user == USER_NODE:
-        fields |= _AUTOMATIC
-    else:
-        fields |= _author_fields(USER + name if name else origin)
+                value for number, value in parts if number == 2 and isinstance(value, bytes)))
+            fields["permission"] = _ACCESS.get(_number(permission), "unknown")
+            fields |= _texts(permission, {2: "key", 3: "range-end"})
+    fields |= _AUTOMATIC if user == USER_NODE else _author_fields(USER + name if name else origin)
     if name and origin:
         fields["via"] = log_text(origin[1:])
     log.info(message, extra={"fields": fields | {"index": index}})
@@ -83,8 +73,7 @@ def log_members(index: int, old: MemberTable, new: MemberTable, context: bytes) 
     if not old.members:
         return
     for member in sorted(old.members.keys() | new.members.keys()):
-        before = old.members.get(member)
-        after = new.members.get(member)
+        before, after = old.members.get(member), new.members.get(member)
         message = _member_message(before, after)
         row = after or before
         if message and row:
@@ -113,7 +102,7 @@ def _texts(parts: list[tuple[int, int | bytes]], names: dict[int, str]) -> Field
             if number in names and isinstance(value, bytes)}
 
 
-def _number(parts: list[tuple[int, int | bytes]], field: int) -> int:
-    """Returns the value of an integer field, or 0. As in protobuf, the last occurrence counts."""
+def _number(parts: list[tuple[int, int | bytes]]) -> int:
+    """Returns field 1. As in protobuf, the last one counts."""
     return next((value for number, value in reversed(parts)
-                 if number == field and isinstance(value, int)), 0)
+                 if number == 1 and isinstance(value, int)), 0)
