@@ -61,9 +61,9 @@ class Members:
         return MemberTable.of(self.rows.values())._replace(removed=frozenset(self.removed))
 
     def set_roles(self, voters: Iterable[object], learners: Iterable[object]) -> None:
-        """Applies Raft's configuration. After a restore, it may name only strangers."""
-        roles = dict.fromkeys(learners, True) | dict.fromkeys(voters, False)
-        self.rows = {number: row._replace(learner=roles.get(number, row.learner))
+        """Applies Raft's configuration. After a restore, it may name none of these members."""
+        is_learner = dict.fromkeys(learners, True) | dict.fromkeys(voters, False)
+        self.rows = {number: row._replace(learner=is_learner.get(number, row.learner))
                      for number, row in self.rows.items()}
 
     def apply(self, entry: Entry, ever_added: set[int] | None = None) -> None:
@@ -100,7 +100,8 @@ class Members:
         if row.id != number:
             raise CorruptionError(f"log entry {entry.position} names two different members")
         others = [other for other in self.rows.values() if other is not known]
-        if number in self.removed or any({*row.peer_urls} & {*one.peer_urls} for one in others):
+        is_url_taken = any(set(row.peer_urls) & set(other.peer_urls) for other in others)
+        if number in self.removed or is_url_taken:
             return
         if kind == _UPDATE:
             if known:

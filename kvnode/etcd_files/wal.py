@@ -26,6 +26,7 @@ import re
 from collections import defaultdict
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
+from itertools import pairwise
 from pathlib import Path
 from typing import NamedTuple
 
@@ -62,6 +63,12 @@ def split(message: bytes, message_type: MessageType) -> tuple[dict[str, int], di
         else:
             strings[name] = value
     return numbers, strings
+
+
+class _Segment(NamedTuple):
+    number: int
+    first_index: int
+    path: Path
 
 
 class Entry(NamedTuple):
@@ -106,19 +113,20 @@ def read_log(
     Entries that are not `wanted` are returned without their data.
     """
     found = sorted(
-        (int(match[1], 16), int(match[2], 16), path)
+        _Segment(number=int(match[1], 16), first_index=int(match[2], 16), path=path)
         for path in folder.iterdir() if (match := _NAME.fullmatch(path.name))
     )
     if not found:
         raise CorruptionError("the folder contains no etcd log", str(folder))
     # Find the last segment that starts at or before `after`, whose term invariant 3 needs.
-    start = max((i for i, row in enumerate(found) if row[1] <= after), default=0)
+    start = max((i for i, segment in enumerate(found) if segment.first_index <= after), default=0)
     segments = found[start:]
-    if [row[0] for row in segments] != list(range(segments[0][0], segments[0][0] + len(segments))):
+    if any(later.number != earlier.number + 1 for earlier, later in pairwise(segments)):
         raise CorruptionError("a segment of the log is missing", str(folder))
     log, crc = EtcdLog(), 0
-    for _, _, path in segments:
-        crc = _read_segment(log, path, crc, after, path == segments[-1][2], wanted)
+    for segment in segments:
+        is_last = segment is segments[-1]
+        crc = _read_segment(log, segment.path, crc, after, is_last, wanted)
     if received_term:
         log.note_snapshot(after, received_term)
     return log
@@ -159,8 +167,9 @@ def _records(path: Path, crc: int, last: bool) -> Iterator[tuple[int, bytes, int
         head = int.from_bytes(content[at : at + 8], "little")
         if not head:
             return
-        size = head & (1 << 56) - 1
-        padding = head >> 56 & 7 if head >> 63 else 0
+        size = head & ((1 << 56) - 1)
+        is_padded = head >> 63
+        padding = (head >> 56) & 7 if is_padded else 0
         end = at + 8 + size
         record = content[at + 8 : end]
         try:

@@ -94,8 +94,10 @@ STOP_SECONDS = 5.0
 RESTARTS_MAX = 6
 RESTARTS_SECONDS = 10.0
 FAULTS_MAX = 3
+FAULTS_FORGOTTEN_SECONDS = 7 * 24 * 3600.0
 BACKOFF = Backoff(0.05, 5.0)
 EXPOSED = ("gateway", "relay")
+"""The roles that strangers can reach (invariant 4)."""
 NO_FAILURES = (-signal.SIGKILL, EXIT_NO_SPACE, EXIT_AGAIN)
 """SIGKILL comes from an operator or the OOM killer, and a full disk may have space again later."""
 
@@ -110,7 +112,10 @@ class Child:
     status_fd: int = -1
     ready: bool = False
     deaths: list[float] = field(default_factory=list)
+    """When the process has failed within the last RESTARTS_SECONDS."""
     faults: int = 0
+    """The applier's recent deaths by CRASH_SIGNALS, which suggest a damaged database."""
+    last_fault_at: float = 0.0
     start_at: float = 0.0
     """When the process was started, or will be if there is none."""
     crashes: int = 0
@@ -123,6 +128,17 @@ class Child:
         pause = BACKOFF.pause(self.crashes - 1, random_fraction()) if self.crashes else 0.0
         self.crashes += 1
         return pause
+
+    def count_fault(self, now: float, scrub_period: float) -> None:
+        """Adds to `faults`. After a long time without a fault, the count starts again.
+
+        A damaged page would have crashed the scrubber in that time, so the earlier faults had
+        another cause.
+        """
+        if now - self.last_fault_at > max(FAULTS_FORGOTTEN_SECONDS, 2 * scrub_period):
+            self.faults = 0
+        self.faults += 1
+        self.last_fault_at = now
 
     @property
     def title(self) -> str:
@@ -323,7 +339,8 @@ class Supervisor:
         if b"ready" in data:
             child.ready = True
             self.heartbeats.expect(child.title)
-            self.has_users |= b"users" in data
+            if b"users" in data:
+                self.has_users = True
             if child.role == "consensus" and self.config.force_new_cluster:
                 # Repeating it after a restart would remove the members that have joined since.
                 self.config = replace(self.config, force_new_cluster=False)
@@ -351,7 +368,8 @@ class Supervisor:
 
     def check_start(self) -> None:
         """Stops the node if one of its children has made no progress for long."""
-        watch, silences = self.start_watch, self.heartbeats.silences()
+        watch = self.start_watch
+        silences = self.heartbeats.silences()
         applier = self.children[0]
         for child in self.children:
             if child.ready:
@@ -418,7 +436,7 @@ class Supervisor:
         now = time.monotonic()
         child.deaths = [t for t in child.deaths if now - t < RESTARTS_SECONDS] + [now]
         if -status in CRASH_SIGNALS and child.role == "applier":
-            child.faults += 1
+            child.count_fault(now, self.config.scrub_period)
             if child.faults >= FAULTS_MAX and self._quarantine(child):
                 return ""
             if child.faults >= FAULTS_MAX:
@@ -501,7 +519,8 @@ class Supervisor:
             if not (events := self.poll.poll(seconds, maxevents=1)):
                 continue
             ((fd, _),) = events
-            self.stopping |= fd == wake_read
+            if fd == wake_read:     # SIGTERM or SIGINT has arrived
+                self.stopping = True
             for child in self.children:
                 if fd == child.status_fd:
                     self.on_status(child)

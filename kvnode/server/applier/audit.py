@@ -68,9 +68,13 @@ def log_members(index: int, old: MemberTable, new: MemberTable, context: bytes) 
     by = {**(_author_fields(author) if author else _AUTOMATIC), "index": index}
     if old.format and new.format != old.format:
         log.info("finished the upgrade", extra={"fields": {"format": new.format, **by}})
-    for member in sorted(old.members.keys() | new.members.keys()) if old.members else ():
+    if not old.members:
+        return
+    for member in sorted(old.members.keys() | new.members.keys()):
         before, after = old.members.get(member), new.members.get(member)
-        if (message := _member_message(before, after)) and (row := after or before):
+        message = _member_message(before, after)
+        row = after or before
+        if message and row:
             fields = {
                 "member": f"{member:x}", "name": log_text(row.name.encode()),
                 "peer-urls": log_text(",".join(row.peer_urls).encode()), "learner": row.learner,
