@@ -115,7 +115,8 @@ wheel: setup
 
 data-rewrite: setup
 	@KVNODE_REWRITE=1 $(PY) -m pytest -q tests/unit/raft tests/unit/state tests/docs/test_pages.py \
-		tests/unit/base/test_codes.py tests/docs/test_protocol_page.py tests/unit/backup/test_scripts.py
+		tests/unit/base/test_codes.py tests/docs/test_protocol_page.py tests/unit/backup/test_scripts.py \
+		tests/docs/test_command_pages.py
 
 clean:
 	rm -rf build kvnode.egg-info $(VENV)

@@ -285,19 +285,21 @@ def _format(value: Any) -> str:
     return str(value).lower() if isinstance(value, bool) else str(value)
 
 
-def flags_help() -> str:
-    """Returns the help for all options."""
-    import textwrap
-
-    lines: list[str] = []
+def flags_help() -> dict[str, list[tuple[str, str, str]]]:
+    """Returns (name, placeholder of the value, description) for each flag, by heading."""
+    placeholders = {bool: "", int: "INT", float: "DURATION", tuple: "LIST"}
+    heading = ""
+    sections = {heading: [
+        (CONFIG_FILE, "FILE", "YAML (etcd's keys) or TOML, read instead of ETCD_* variables.")]}
     for name, option in OPTIONS.items():
-        if option.heading:
-            lines += ["", f"{option.heading}:"]
-        default = _format(option.default)
-        lines.append(f"  --{name}" + (f" '{default}'" if default else ""))
-        unit = f" In {option.unit}." if option.unit else ""
-        no_effect = "" if option.acts else " No effect in this version."
-        lines += [f"      {line}" for line in textwrap.wrap(option.help + unit + no_effect, 72)]
-    lines += ["", f"  --{CONFIG_FILE}",
-              "      YAML (etcd's keys) or TOML, read instead of ETCD_* variables."]
-    return "\n".join(lines).lstrip("\n")
+        heading = option.heading or heading
+        text = option.help
+        if option.unit:
+            text += f" In {option.unit}."
+        if not option.acts:
+            text += " No effect in this version."
+        if default := _format(option.default):
+            text += f"  [{default}]"
+        placeholder = placeholders.get(_TYPES[name], "TEXT")
+        sections.setdefault(heading, []).append((name, placeholder, text))
+    return sections

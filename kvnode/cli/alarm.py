@@ -15,14 +15,25 @@ def _lines(response: AlarmResult) -> list[str]:
 
 @client_command()
 def list_command(args: Args) -> None:
-    """Lists all alarms."""
+    """Lists the active alarms. It prints nothing if all is well.
+
+    # Find out why writes are refused
+    kvnode alarm list
+
+    NOSPACE means that the data has reached its quota. CORRUPT means that a member's data is
+    damaged.
+    """
     positional(args, 0, "alarm list command accepts no arguments")
     request(args, Client.alarms, _lines)
 
 
 @client_command()
 def disarm(args: Args) -> None:
-    """Disarms all alarms."""
+    """Clears all alarms.
+
+    # Clear the alarms after you have removed their cause
+    kvnode alarm disarm
+    """
     def disarm_all(client: Client) -> AlarmResult:
         disarmed: list[Alarm] = []
         for active in client.alarms().alarms:
@@ -55,19 +66,33 @@ def _target(args: Args) -> str:
 
 @client_command("TARGET_VERSION")
 def validate(args: Args) -> None:
-    """Checks whether the cluster can be downgraded to a version."""
+    """Checks whether the cluster can report an older version of etcd.
+
+    # Check, but change nothing
+    kvnode downgrade validate 3.6
+    """
     _downgrade(args, "VALIDATE", _target(args))
 
 
 @client_command("TARGET_VERSION")
 def enable(args: Args) -> None:
-    """Starts a downgrade of the cluster."""
+    """Makes the members report an older version of etcd.
+
+    # Report version 3.6 from now on
+    kvnode downgrade enable 3.6
+
+    This exists for tools that manage etcd. It does not undo `kvnode upgrade finish`.
+    """
     _downgrade(args, "ENABLE", _target(args))
 
 
 @client_command()
 def cancel(args: Args) -> None:
-    """Cancels the downgrade that is in progress."""
+    """Cancels the downgrade that is in progress.
+
+    # Undo `kvnode downgrade enable`
+    kvnode downgrade cancel
+    """
     _downgrade(args, "CANCEL")
 
 

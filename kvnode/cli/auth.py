@@ -4,14 +4,14 @@ from __future__ import annotations
 
 import os
 import sys
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from functools import partial
 from typing import Any
 
 from kvnode.base.codes import Code
 from kvnode.base.errors import RequestError
 from kvnode.cli.fault import EXIT_ARGS, Fault, partly_done
-from kvnode.cli.flags import Args, Command, Flag, positional, switch
+from kvnode.cli.flags import Args, Flag, positional, switch
 from kvnode.cli.passwords import ask_password
 from kvnode.cli.printing import write_line
 from kvnode.cli.session import client_command, connect, output, request
@@ -20,17 +20,6 @@ from kvnode.client.messages import prefix_end, prefix_range
 
 ROOT = "root"
 OPEN_END = b"\0"
-
-
-def _change(method: Callable[..., Any], usage: str, about: str, error: str, done: str) -> Command:
-    """Returns a command that passes its arguments to `method` and prints `done`, formatted with
-    them. It fails with `error` if the number of arguments does not match `usage`."""
-    def run(args: Args) -> None:
-        names = positional(args, len(usage.split()), error)
-        request(args, lambda client: method(client, *names), done.format(*names))
-
-    run.__doc__ = about
-    return client_command(usage)(run)
 
 
 def new_password(name: str, interactive: bool) -> str:
@@ -59,7 +48,16 @@ INTERACTIVE = switch("interactive", "Set to false to read the password from stan
     switch("no-password", "Create a user who can log in only with a certificate"),
 )
 def user_add(args: Args) -> None:
-    """Adds a new user."""
+    """Adds a new user.
+
+    # Add a user, and type the password at a prompt
+    kvnode user add alice
+
+    # Read the password from a file, in a script
+    kvnode user add ci --interactive=false < password.txt
+
+    A new user may do nothing until you run `kvnode user grant-role`.
+    """
     (name,) = positional(args, 1, "user add command requires user name as its argument")
     password = args.new_user_password
     if args.no_password:
@@ -75,7 +73,11 @@ def user_add(args: Args) -> None:
 
 @client_command("NAME", switch("detail", "Show the permissions of the user's roles"))
 def user_get(args: Args) -> None:
-    """Shows the roles of a user."""
+    """Shows the roles of a user.
+
+    # See which keys alice may read and write
+    kvnode user get alice --detail
+    """
     (name,) = positional(args, 1, "user get command requires user name as its argument")
     if not args.detail:
         request(args, lambda client: client.user_get(name),
@@ -92,30 +94,64 @@ def user_get(args: Args) -> None:
 
 @client_command()
 def user_list(args: Args) -> None:
-    """Lists all users."""
+    """Lists all users.
+
+    # See who can log in
+    kvnode user list
+    """
     positional(args, 0, "user list command requires no arguments")
     request(args, Client.user_list, lambda response: response.users, "fields")
 
 
 @client_command("NAME", INTERACTIVE)
 def user_passwd(args: Args) -> None:
-    """Changes the password of a user."""
+    """Changes the password of a user.
+
+    # Type the new password at a prompt
+    kvnode user passwd alice
+    """
     (name,) = positional(args, 1, "user passwd command requires user name as its argument")
     password = new_password(name, args.interactive)
     request(args, lambda client: client.user_change_password(name, password), "Password updated")
 
 
-user_delete = _change(
-    Client.user_delete, "NAME", "Deletes a user.",
-    "user delete command requires user name as its argument", "User {0} deleted")
-user_grant_role = _change(
-    Client.user_grant_role, "NAME ROLE", "Grants a role to a user.",
-    "user grant command requires user name and role name as its argument",
-    "Role {1} is granted to user {0}")
-user_revoke_role = _change(
-    Client.user_revoke_role, "NAME ROLE", "Revokes a role from a user.",
-    "user revoke-role requires user name and role name as its argument",
-    "Role {1} is revoked from user {0}")
+@client_command("NAME")
+def user_delete(args: Args) -> None:
+    """Deletes a user.
+
+    # Delete a user; the keys that she wrote stay
+    kvnode user delete alice
+    """
+    (name,) = positional(args, 1, "user delete command requires user name as its argument")
+    request(args, lambda client: client.user_delete(name), f"User {name} deleted")
+
+
+@client_command("NAME ROLE")
+def user_grant_role(args: Args) -> None:
+    """Grants a role to a user.
+
+    # Give alice the permissions of the role shop
+    kvnode user grant-role alice shop
+    """
+    name, role = positional(
+        args, 2, "user grant command requires user name and role name as its argument")
+    request(args, lambda client: client.user_grant_role(name, role),
+            f"Role {role} is granted to user {name}")
+
+
+@client_command("NAME ROLE")
+def user_revoke_role(args: Args) -> None:
+    """Revokes a role from a user.
+
+    # Take the role shop away from alice
+    kvnode user revoke-role alice shop
+    """
+    name, role = positional(
+        args, 2, "user revoke-role requires user name and role name as its argument")
+    request(args, lambda client: client.user_revoke_role(name, role),
+            f"Role {role} is revoked from user {name}")
+
+
 user = {
     "add": user_add, "delete": user_delete, "get": user_get, "list": user_list,
     "passwd": user_passwd, "grant-role": user_grant_role, "revoke-role": user_revoke_role,
@@ -143,24 +179,46 @@ def _role_lines(name: str, response: Any) -> Iterator[str]:
                 yield f"\t{_range_text(text, end)}{note}" if end else f"\t{text}"
 
 
-role_add = _change(
-    Client.role_add, "ROLE", "Adds a new role.",
-    "role add command requires role name as its argument", "Role {0} created")
-role_delete = _change(
-    Client.role_delete, "ROLE", "Deletes a role and revokes it from its users.",
-    "role delete command requires role name as its argument", "Role {0} deleted")
+@client_command("ROLE")
+def role_add(args: Args) -> None:
+    """Adds a role: a set of permissions that you can grant to users.
+
+    # Create a role, which has no permissions yet
+    kvnode role add shop
+    """
+    (name,) = positional(args, 1, "role add command requires role name as its argument")
+    request(args, lambda client: client.role_add(name), f"Role {name} created")
+
+
+@client_command("ROLE")
+def role_delete(args: Args) -> None:
+    """Deletes a role and revokes it from its users.
+
+    # Delete a role that is no longer needed
+    kvnode role delete shop
+    """
+    (name,) = positional(args, 1, "role delete command requires role name as its argument")
+    request(args, lambda client: client.role_delete(name), f"Role {name} deleted")
 
 
 @client_command("ROLE")
 def role_get(args: Args) -> None:
-    """Shows the permissions of a role."""
+    """Shows the permissions of a role.
+
+    # See which keys the role may read and write
+    kvnode role get shop
+    """
     (name,) = positional(args, 1, "role get command requires role name as its argument")
     request(args, lambda client: client.role_get(name), partial(_role_lines, name))
 
 
 @client_command()
 def role_list(args: Args) -> None:
-    """Lists all roles."""
+    """Lists all roles.
+
+    # See which roles you can grant
+    kvnode role list
+    """
     positional(args, 0, "role list command requires no arguments")
     request(args, Client.role_list, lambda response: response.roles)
 
@@ -185,7 +243,14 @@ RANGE = switch("prefix", "All keys that start with KEY"), switch("from-key", "Al
 
 @client_command("ROLE TYPE KEY [END]", *RANGE)
 def role_grant_permission(args: Args) -> None:
-    """Grants read, write or readwrite on a key or a range."""
+    """Grants read, write or readwrite on a key or a range.
+
+    # Let the role read and write all keys that start with /shop/
+    kvnode role grant-permission shop readwrite /shop/ --prefix
+
+    # Let it read one more key
+    kvnode role grant-permission shop read /shared/region
+    """
     name, kind, *keys = positional(
         args, 3, "role grant command requires role name, permission type, and key [endkey] as its "
         "argument", "kvnode role grant-permission ROLE read KEY", optional=1)
@@ -198,7 +263,11 @@ def role_grant_permission(args: Args) -> None:
 
 @client_command("ROLE KEY [END]", *RANGE)
 def role_revoke_permission(args: Args) -> None:
-    """Revokes a permission. Give the key or range exactly as it was granted."""
+    """Revokes a permission. Give the key or range exactly as it was granted.
+
+    # Take back a permission that was granted with --prefix
+    kvnode role revoke-permission shop /shop/ --prefix
+    """
     name, *keys = positional(
         args, 2, "role revoke-permission command requires role name and key [endkey] as its "
         "argument", "kvnode role revoke-permission ROLE KEY", optional=1)
@@ -219,7 +288,14 @@ role = {
 
 @client_command()
 def enable(args: Args) -> None:
-    """Enables authentication. The user root must exist, and is granted the role root."""
+    """Turns authentication on, so that every client must log in.
+
+    # Create the administrator, then require a login
+    kvnode user add root
+    kvnode auth enable
+
+    The user root must exist. It gets the role root, which may do everything.
+    """
     positional(args, 0, "auth enable command does not accept any arguments")
     output(args)
     with connect(args) as client:
@@ -238,7 +314,11 @@ def enable(args: Args) -> None:
 
 @client_command()
 def disable(args: Args) -> None:
-    """Disables authentication."""
+    """Turns authentication off, so that every client may do everything.
+
+    # Turn it off; users and roles are kept
+    kvnode auth disable --user root
+    """
     positional(args, 0, "auth disable command does not accept any arguments")
     output(args)
     with connect(args) as client:
@@ -248,7 +328,11 @@ def disable(args: Args) -> None:
 
 @client_command()
 def status(args: Args) -> None:
-    """Shows whether authentication is enabled."""
+    """Shows whether authentication is enabled.
+
+    # See whether clients must log in
+    kvnode auth status
+    """
     positional(args, 0, "auth status command does not accept any arguments")
     request(args, Client.auth_status, lambda response: [
         f"Authentication Status: {str(response.enabled).lower()}",
@@ -263,9 +347,17 @@ auth = {"enable": enable, "disable": disable, "status": status}
 
 @client_command("[USER]", switch("all", "End the sessions of all users"))
 def session_end(args: Args) -> None:
-    """Ends the sessions of a user's native clients, and frees the outcomes stored in them.
+    """Ends the sessions of a user's native (ZeroMQ) clients.
 
-    The clients open new sessions. A write whose response they have missed is reported as unknown.
+    # Free the space that the sessions of alice take
+    kvnode session end alice
+
+    # Do that for all users
+    kvnode session end --all
+
+    A session stores the outcomes of a client's writes, so that a resent write is not applied twice.
+    The clients open new sessions by themselves. If one has missed the response to a write, it
+    reports that write's outcome as unknown.
     """
     names = positional(args, 0 if args.all else 1, "session end needs either a user or --all")
     request(args, lambda client: client.end_sessions(names[0] if names else None),

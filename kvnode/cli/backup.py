@@ -82,10 +82,11 @@ def _address(text: str) -> tuple[str, int]:
 def take(args: Args) -> None:
     """Takes a compressed backup, and verifies it by reading it back.
 
-    See also `kvnode backup list --help`, `verify`, `restore` and `prune`.
+    # Take one backup, and keep the newest 30; run this from cron
+    kvnode backup --archive backups/ --keep-last 30
 
-    kvnode backup --archive /var/backups/kvnode --keep-last 30           for cron
-    kvnode backup --archive s3://bucket/folder --follow --keep 30d       to go back to any second
+    # Store every change, so that you can restore any second of 30 days
+    kvnode backup --archive s3://bucket/folder --follow --keep 30d
 
     For s3://, set AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY and AWS_REGION. For a provider other
     than Amazon, also set AWS_ENDPOINT_URL.
@@ -181,9 +182,10 @@ def _log(text: str) -> None:
 
 @command("", _PLACE, SIMPLE_OR_JSON)
 def list_backups(args: Args) -> None:
-    """Lists the verified backups, and the periods in which every second can be restored.
+    """Lists the backups, and the periods in which every second can be restored.
 
-    kvnode backup list --archive s3://bucket/folder
+    # See what you can restore
+    kvnode backup list --archive backups/
     """
     from kvnode.backup.expiries import expired_names
     from kvnode.backup.periods import list_periods
@@ -241,13 +243,17 @@ def _period_rows(periods: list[Period]) -> Iterator[_Row]:
 def verify(args: Args) -> int:
     """Reads and checks the named backups and timelines, or all of them.
 
+    # Check everything in an archive
+    kvnode backup verify --archive backups/
+
+    # Rehearse a restore, and compare the result with the cluster
+    kvnode backup verify --archive s3://bucket/folder \\
+        --against http://10.0.0.1:2379
+
     Without --identity, it checks only the checksums of an encrypted backup. The exit status is 1 if
     a backup is damaged, if the identity does not decrypt one, if there are no backups, or if the
     archive differs from the cluster. --against also fails if no archiver stores the cluster's
     present state within 30 s. For it, TMPDIR needs twice the size of the database.
-
-    kvnode backup verify --archive /var/backups/kvnode
-    kvnode backup verify --archive s3://bucket/folder --against http://10.0.0.1:2379
     """
     from kvnode.backup.expiries import expired_names
     from kvnode.backup.periods import load_timelines
@@ -316,12 +322,15 @@ def _check(name: str, verify: Callable[[], bool]) -> bool:
 def restore(args: Args) -> None:
     """Creates a member's data directory from a backup.
 
+    # Restore the newest state
+    kvnode backup restore --archive backups/ --data-dir restored
+
+    # Restore a moment that `backup --follow` has recorded
+    kvnode backup restore --archive s3://bucket/folder --data-dir restored \\
+        --at 2027-01-05T14:03:00Z
+
     It restores the newest state, or that of --at. NAME is a backup or a timeline, from `kvnode
     backup list`. Afterwards, start the node with the same member flags.
-
-    kvnode backup restore --archive s3://bucket/folder --data-dir /var/lib/kvnode
-    kvnode backup restore --archive s3://bucket/folder --data-dir /var/lib/kvnode --at 81234
-    kvnode backup restore --archive s3://bucket/folder --data-dir DIR --at 2027-01-05T14:03:00Z
 
     To restore several members, run it on one machine. On the others, give the NAME, --at and
     --bump-revision that it prints. All need the same --initial-cluster.
@@ -373,13 +382,18 @@ def _restore_point(args: Args, archive: Archive, point: RestorePoint) -> None:
          "DURATION", parse=_period_to_keep),
     switch("dry-run", "Print what would be removed, but remove nothing"))
 def prune(args: Args) -> None:
-    """Removes what has expired at once, and for good. The archiver would wait for a day.
+    """Frees space in an archive, by removing what has expired for good.
+
+    # See what would go if you kept only a week
+    kvnode backup prune --archive backups/ --keep 7d --dry-run
+
+    # Remove it
+    kvnode backup prune --archive backups/ --keep 7d
+
+    `kvnode backup --follow` also removes expired files, but it waits for a day first.
 
     It needs no cluster and no free space. The newest state always stays, and so do backups that
     were taken without --follow. --keep counts back from the last write to the archive.
-
-    kvnode backup prune --archive /var/backups/kvnode
-    kvnode backup prune --archive /var/backups/kvnode --keep 7d --dry-run
     """
     from kvnode.backup import pruning
     from kvnode.backup.clocks import Clocks, now_ms, storage_ms

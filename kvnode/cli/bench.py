@@ -100,12 +100,15 @@ _LOAD = (
 def run_command(args: Args) -> int:
     """Generates load on kvnode or any etcd, and reports throughput and latency.
 
-    kvnode bench                                       a short overview; writes under 100 MiB
-    kvnode bench put --rate 5000 --slo 'p99<10ms'
-    kvnode bench ycsb-a --target old=http://a:2379 --target new=tcp://b:2382 --report ab.html
-    kvnode bench sweep kubernetes --slo 'p99<100ms'    finds the highest load
-    kvnode bench compare before.json after.json        compares saved runs
-    kvnode bench show kubernetes                       prints a workload's file
+    # Get a short overview; it writes less than 100 MiB
+    kvnode bench
+
+    # Send 5,000 puts a second, and fail unless 99% take under 10 ms
+    kvnode bench put --rate 5000 --duration 30s --slo 'p99<10ms'
+
+    # Compare two clusters, with charts
+    kvnode bench ycsb-a --target old=http://a:2379 --target new=http://b:2379 \\
+        --report ab.html
 
     A WORKLOAD is a YAML file, or put, range, txn, list, watch, lease, bulk, ycsb-a to ycsb-f or
     kubernetes. Flags override its settings. The run writes only under a prefix of its own, removes
@@ -135,7 +138,10 @@ def run_command(args: Args) -> int:
 def sweep(args: Args) -> int:
     """Finds the highest load that meets --slo, to within 10%.
 
+    # Find the highest rate at which 99% of the puts take under 10 ms
     kvnode bench sweep put --slo 'p99<10ms'
+
+    # Find how many Kubernetes nodes the store can serve
     kvnode bench sweep kubernetes --slo 'p99<100ms'
 
     The load is the number of nodes if the workload has nodes, and otherwise the rate. The search
@@ -164,7 +170,11 @@ def sweep(args: Args) -> int:
 
 @client_command("FILE...", *_OUTPUT)
 def compare(args: Args) -> int:
-    """Shows saved runs side by side, with ratios to the first."""
+    """Shows saved runs side by side, with ratios to the first.
+
+    # Compare two runs that `kvnode bench --save FILE` has saved
+    kvnode bench compare before.json after.json --report change.html
+    """
     from kvnode.loadgen.objectives import parse_objectives
     from kvnode.loadgen.results import merge_runs, read_run
 
@@ -182,7 +192,11 @@ def compare(args: Args) -> int:
 
 @command("WORKLOAD")
 def show(args: Args) -> None:
-    """Prints the file of a built-in workload, as a start for your own."""
+    """Prints the file of a built-in workload, as a start for your own.
+
+    # Copy a workload, to edit it
+    kvnode bench show kubernetes > mine.yaml
+    """
     from kvnode.loadgen.workload import BUILT_IN
 
     if len(args.positional) != 1 or args.positional[0] not in BUILT_IN:

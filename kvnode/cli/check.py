@@ -58,7 +58,13 @@ def _flags(name: str) -> tuple[Flag, ...]:
 
 @client_command("", *_flags("perf"))
 def perf(args: Args) -> int:
-    """Writes at a steady rate for a minute, and reports whether the cluster kept up."""
+    """Writes at a steady rate for a minute, and says whether the cluster kept up.
+
+    # Test with 1,000 writes a second
+    kvnode check perf --load m
+
+    This is etcdctl's test. `kvnode bench` measures more.
+    """
     load = _load(args, PERF)
 
     async def measure() -> Writes:
@@ -89,7 +95,13 @@ def perf(args: Args) -> int:
 
 @client_command("", *_flags("datascale"))
 def datascale(args: Args) -> int:
-    """Writes many 1 KiB pairs, and reports how much memory the first endpoint's member used."""
+    """Writes many keys, and reports how much memory the member needed for them.
+
+    # Test with 100,000 keys
+    kvnode check datascale --load m
+
+    It measures the member at the first endpoint, and deletes its keys afterwards.
+    """
     load = _load(args, DATASCALE)
     url = endpoints(args)[0]
     if url.startswith("tcp:"):

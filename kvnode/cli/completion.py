@@ -8,8 +8,10 @@ from __future__ import annotations
 
 import argparse
 
+from kvnode.cli.catalog import COMMANDS, load
 from kvnode.cli.fault import Fault
-from kvnode.cli.flags import Args, Command, describe, positional
+from kvnode.cli.flags import Args, Command, positional
+from kvnode.cli.help import describe
 from kvnode.cli.printing import write_line
 from kvnode.cli.session import GLOBAL, client_command
 
@@ -20,8 +22,13 @@ SHELLS = ("bash", "zsh", "fish")
 def completion(args: Args) -> None:
     """Prints the completion script for bash, zsh or fish.
 
-    source <(kvnode completion bash)                     in ~/.bashrc
+    # For bash; then add `source ~/.kvnode.bash` to ~/.bashrc
+    kvnode completion bash > ~/.kvnode.bash
+
+    # For zsh
     kvnode completion zsh > "${fpath[1]}/_kvnode"
+
+    # For fish
     kvnode completion fish > ~/.config/fish/completions/kvnode.fish
     """
     (shell,) = positional(args, 1, f"one of {', '.join(SHELLS)} is needed")
@@ -30,12 +37,10 @@ def completion(args: Args) -> None:
                     hint=f"one of {', '.join(SHELLS)}")
     import shtab
 
-    from kvnode.cli.main import COMMANDS, load
-
     root = argparse.ArgumentParser("kvnode", add_help=False)
     commands = root.add_subparsers()
-    for name, (*_, summary) in COMMANDS.items():
-        parser = commands.add_parser(name, help=_escape(summary), add_help=False)
+    for name, entry in COMMANDS.items():
+        parser = commands.add_parser(name, help=_escape(entry.summary), add_help=False)
         _add(parser, load(name))
     write_line(shtab.complete(root, shell=shell))
 
@@ -66,7 +71,10 @@ def _escape(text: str) -> str:
 def options(args: Args) -> None:
     """Lists the flags that all client commands accept.
 
+    # See the flags for endpoints, TLS, logins and output formats
+    kvnode options
+
     Each can also be set in the environment: --command-timeout as KVNODE_COMMAND_TIMEOUT, or as
     etcdctl's ETCDCTL_COMMAND_TIMEOUT.
     """
-    write_line(describe(GLOBAL).rstrip())
+    write_line(describe(GLOBAL))

@@ -5,7 +5,8 @@ from __future__ import annotations
 import shutil
 
 from kvnode.cli.fault import EXIT_ARGS, EXIT_ERROR, Fault
-from kvnode.cli.flags import Args, Flag, columns, command, seconds, switch
+from kvnode.cli.flags import Args, Flag, command, seconds, switch
+from kvnode.cli.help import columns
 from kvnode.cli.printing import write_line
 
 
@@ -19,18 +20,24 @@ from kvnode.cli.printing import write_line
 def conformance(args: Args) -> int:
     """Tests a binding of the native protocol against a temporary cluster.
 
+    # Run all cases against your library's adapter
+    kvnode conformance -- node adapter.js
+
+    # See the names of the cases
+    kvnode conformance --list
+
+    # Debug one case
+    kvnode conformance --case resending/lost-response --trace -- ./adapter
+
     COMMAND starts the binding's adapter, which docs/guides/conformance.md describes. A proxy
     between the binding and the cluster drops, delays and changes messages, and cuts connections.
     The exit status is 0 if no case fails.
-
-    kvnode conformance -- node adapter.js
-    kvnode conformance --case watch,resending/lost-response --trace -- ./adapter
     """
     from kvnode.conformance import cases, runner
 
     chosen = cases.select(args.case.split(",")) if args.case else cases.ALL
     if args.list:
-        write_line(columns({name: case.__doc__ or "" for name, case in chosen.items()}).rstrip())
+        write_line(columns({name: case.__doc__ or "" for name, case in chosen.items()}))
         return 0
     if not args.positional or args.dash != 0:
         raise Fault("the adapter's command must follow --", EXIT_ARGS,

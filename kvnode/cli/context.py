@@ -18,9 +18,11 @@ from kvnode.cli.session import GLOBAL, config_path, default_context, read_contex
 
 @command("NAME", shared=GLOBAL)
 def save(args: Args) -> None:
-    """Saves the given flags under NAME.
+    """Saves the flags for connecting to a cluster under a name.
 
-    kvnode context save prod --endpoints https://a:2379,https://b:2379 --cacert ca.pem --user ann
+    # Save them once; later commands need only --context prod
+    kvnode context save prod --endpoints https://a:2379,https://b:2379 \\
+        --cacert ca.pem --user alice
 
     Only you can read the file, but a password in it is not encrypted.
     """
@@ -40,6 +42,12 @@ def save(args: Args) -> None:
 def use(args: Args) -> None:
     """Makes NAME the default context. Without NAME, clears the default.
 
+    # Send all later commands to prod
+    kvnode context use prod
+
+    # Go back to the node on this machine
+    kvnode context use
+
     Variables such as KVNODE_ENDPOINTS override the context.
     """
     if args.positional:
@@ -49,7 +57,11 @@ def use(args: Args) -> None:
 
 @command()
 def list_command(args: Args) -> None:
-    """Lists all contexts, and marks the default with a star."""
+    """Lists all contexts, and marks the default with a star.
+
+    # See which context is in use
+    kvnode context list
+    """
     if os.path.exists(config_path("contexts")):
         for name in sorted(os.listdir(config_path("contexts"))):
             if not name.endswith(PART):
@@ -58,7 +70,13 @@ def list_command(args: Args) -> None:
 
 @command("[NAME]")
 def show(args: Args) -> None:
-    """Prints the flags of the named or default context, with passwords and tokens hidden."""
+    """Prints the flags of a context, with passwords and tokens hidden.
+
+    # See where prod connects to
+    kvnode context show prod
+
+    Without NAME, it shows the default context.
+    """
     name = _name(args) if args.positional else default_context()
     if not name:
         raise Fault("no context is in use", EXIT_ARGS, "`kvnode context use NAME`")
@@ -71,7 +89,11 @@ def show(args: Args) -> None:
 
 @command("NAME")
 def delete(args: Args) -> None:
-    """Deletes a context."""
+    """Deletes a context.
+
+    # Forget the saved flags; the cluster is not touched
+    kvnode context delete prod
+    """
     name = _name(args)
     read_context(name)
     remove_file(config_path("contexts", name))

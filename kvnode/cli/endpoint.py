@@ -73,10 +73,12 @@ _OVERVIEW_COLUMNS: Columns = {
 
 @client_command("", CLUSTER)
 def status(args: Args) -> int:
-    """Prints the status of each endpoint.
+    """Prints the status of each endpoint, with etcdctl's columns.
 
-    With -w simple: endpoint, member id, version, storage version, size, in use, not in use, quota,
-    is leader, is learner, raft term, raft index, applied index, errors, downgrade
+    # Show all members in a table with headings
+    kvnode endpoint status --cluster -w table
+
+    Without -w table the columns have no headings, as in etcdctl. `kvnode status` is easier to read.
     """
     return EXIT_ERROR if _show_each(args, "status", "Status", Client.status, _STATUS_COLUMNS) else 0
 
@@ -84,6 +86,16 @@ def status(args: Args) -> int:
 @client_command("", CLUSTER)
 def overview(args: Args) -> int:
     """Prints each member's role and size, and how far back its history goes.
+
+    # Look at the member that you connect to
+    kvnode status
+
+    # Compare all members, and see which one leads
+    kvnode status --cluster -w table
+
+    The revision counts the changes of the store. "history" is the oldest point that you can still
+    read or roll back to. "db size" is the size of the database, and "in use" is the part that holds
+    data. "quota" is the limit at which the store refuses writes.
 
     `kvnode endpoint status` prints etcdctl's columns instead.
     """
@@ -102,7 +114,11 @@ def overview(args: Args) -> int:
 
 @client_command("", CLUSTER)
 def health(args: Args) -> None:
-    """Checks that each endpoint serves a linearizable read and that no alarm is active."""
+    """Checks that each endpoint can reach a quorum, and that no alarm is active.
+
+    # Exit with 1 unless all members are healthy
+    kvnode endpoint health --cluster
+    """
     out = output(args, "protobuf")
     login(args)    # Prompt for the password once, before the threads start.
     urls = all_endpoints(args)
@@ -148,7 +164,11 @@ def _check_health(args: Args, url: str) -> tuple[tuple[str, bool, str, str], str
 
 @client_command("", number("rev", "Maximum revision to hash  [the latest]"), CLUSTER)
 def hashkv(args: Args) -> None:
-    """Prints the hash of the key-value history of each endpoint's member."""
+    """Prints the hash of the key-value history of each endpoint's member.
+
+    # Compare the members; at the same revision, their hashes must be equal
+    kvnode endpoint hashkv --cluster -w table
+    """
     if error := _show_each(args, "hash", "HashKV", lambda c: c.hash_kv(args.rev), _HASH_COLUMNS):
         raise Fault(error)
 

@@ -1,4 +1,4 @@
-"""Declares commands and their flags, parses their arguments, and formats their help.
+"""Declares commands and their flags, and parses their arguments.
 
 Parsing follows Go's pflag, which etcdctl uses: flags may appear anywhere before `--`, a value may
 start with a dash, switches accept --prefix=false, and the error messages are the same. argparse
@@ -12,7 +12,6 @@ twice, a flag in the place of a value, and an argument that they would ignore.
 from __future__ import annotations
 
 import re
-import sys
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import suppress
 from types import SimpleNamespace
@@ -24,7 +23,7 @@ from kvnode.cli.printing import report
 
 INT64_MIN, INT64_MAX = -(1 << 63), (1 << 63) - 1
 _QUOTED_MAX = 60        # characters of a wrong value that an error repeats
-_HELP = ("-h", "--help")
+HELP_FLAGS = ("-h", "--help")
 _ETCD_COMMANDS = frozenset({
     "alarm", "auth", "check", "compaction", "completion", "defrag", "del", "downgrade", "elect",
     "endpoint", "get", "lease", "lock", "make-mirror", "member", "move-leader", "options", "put",
@@ -36,6 +35,13 @@ _ETCD_COMMANDS = frozenset({
 def is_own(name: str) -> bool:
     """Returns whether a command, such as "backup list", has kvnode's rules instead of etcd's."""
     return name.partition(" ")[0] not in _ETCD_COMMANDS
+
+
+class HelpRequest(Exception):
+    """The user wants the help of a command, such as "backup list". `main` prints it."""
+
+    def __init__(self, command_name: str) -> None:
+        self.command_name = command_name
 
 
 class Args(SimpleNamespace):
@@ -154,24 +160,27 @@ def parse_int64(text: str | bytes, error: Fault, base: int = 10) -> int:
 
 
 class Command(NamedTuple):
-    """A function and its flags. The function's docstring is the help text."""
+    """A function and its flags. The function's docstring is the help text: see cli/help."""
 
     run: Run
     usage: str = ""
     flags: Sequence[Flag] = ()
     shared: Sequence[Flag] = ()
-    """Flags that all client commands accept. The help does not list them."""
+    """Flags that all client commands accept. The help lists only those in its examples."""
 
     def __call__(self, name: str, argv: Iterable[str]) -> int:
-        """Runs `kvnode NAME ARGV` and returns the exit status. Errors: Fault, those of `run`."""
+        """Runs `kvnode NAME ARGV` and returns the exit status.
+
+        Errors: HelpRequest, Fault, and those of `run`.
+        """
         args = self.parse(name, argv)
         if args.help:
-            sys.stdout.write(self.help(name))
-            return 0
+            raise HelpRequest(name)
         try:
             return self.run(args) or 0
         except Fault as error:
-            args.has_extra &= error.status != EXIT_ARGS     # some commands refuse them
+            if error.status == EXIT_ARGS:       # some commands refuse extra arguments
+                args.has_extra = False
             raise
         finally:
             if args.has_extra:      # the others ignore them, as etcdctl does
@@ -189,7 +198,7 @@ class Command(NamedTuple):
                 args.positional += rest
             elif len(word) < 2 or word[0] != "-":
                 args.positional.append(word)
-            elif word in _HELP:
+            elif word in HELP_FLAGS:
                 args.help = True
             else:
                 flag, value = self._read_flag(name, word, rest, flags)
@@ -236,7 +245,7 @@ class Command(NamedTuple):
         else:
             names = [flag[2:] for flag in (*flags, "--help") if flag.startswith("--")]
             meant = suggest_flag(typed.lstrip("-"), names)
-            hint = f"the form is `{self._form(name)}`; `kvnode {name} --help` lists the flags"
+            hint = f"the form is `{self.form(name)}`; `kvnode {name} --help` lists the flags"
         if word.startswith("--"):
             return UsageFault(f"unknown flag: {typed}{meant}", hint=hint)
         if word[1].isdigit():
@@ -245,7 +254,8 @@ class Command(NamedTuple):
             hint += "; put -- before arguments that start with a dash"
         return UsageFault(f"unknown shorthand flag: '{word[1]}' in {typed}{meant}", hint=hint)
 
-    def _form(self, name: str) -> str:
+    def form(self, name: str) -> str:
+        """Returns how the command is typed, with placeholders."""
         return f"kvnode {name} [FLAGS] {self.usage}".rstrip()
 
     @property
@@ -253,15 +263,9 @@ class Command(NamedTuple):
         """The first line of the help text."""
         return (self.run.__doc__ or "").partition("\n")[0]
 
-    def help(self, name: str) -> str:
-        """Returns the text that --help prints."""
-        about = (self.run.__doc__ or "").rstrip().replace("\n    ", "\n")
-        text = f"Usage: {self._form(name)}\n\n{about}\n"
-        if self.flags:
-            text += f"\nFlags:\n{describe(self.flags)}"
-        if self.shared:
-            text += "\n`kvnode options` lists the flags that all client commands accept.\n"
-        return text
+    def flag_sections(self) -> dict[str, list[Flag]]:
+        """Returns the flags for the help, by their heading. "" stands for no special heading."""
+        return {"": list(self.flags)}
 
 
 def by_spelling(flags: Iterable[Flag]) -> dict[str, Flag]:
@@ -272,7 +276,7 @@ def by_spelling(flags: Iterable[Flag]) -> dict[str, Flag]:
 def _looks_like_flag(word: str, flags: dict[str, Flag]) -> bool:
     """A misspelled long flag counts too, and so does `--`."""
     start = word.partition("=")[0]
-    return start in flags or start in _HELP or bool(re.fullmatch("--([a-z][a-z-]*)?", start))
+    return start in flags or start in HELP_FLAGS or bool(re.fullmatch("--([a-z][a-z-]*)?", start))
 
 
 def _parse_value(name: str, flag: Flag, text: str) -> Any:
@@ -308,14 +312,3 @@ def refuse_both(args: Args, first: str, second: str) -> None:
     if all(getattr(args, name.replace("-", "_")) for name in (first, second)):
         raise Fault(f"`--{first}` and `--{second}` cannot be set at the same time, choose one",
                     EXIT_ARGS)
-
-
-def describe(flags: Iterable[Flag]) -> str:
-    """Formats flags for a help text."""
-    return columns({f"{', '.join(f.spellings)} {f.metavar}".rstrip(): f.help for f in flags})
-
-
-def columns(descriptions: dict[str, str]) -> str:
-    """Formats names and their descriptions in two columns."""
-    width = max(map(len, descriptions))
-    return "".join(f"  {name:{width}}  {text}\n" for name, text in descriptions.items())

@@ -50,12 +50,22 @@ CONSISTENCY = Flag("consistency", "Linearizable (l) or serializable (s)  [l]", "
     switch("stream", "Read a large range in chunks"),
 )
 def get(args: Args) -> None:
-    """Gets the key or a range of keys.
+    """Reads a key, or a range of keys.
 
+    # Print a key and its value
     kvnode get greeting
-    kvnode get --prefix /registry/ --keys-only --limit 10
-    kvnode get greeting --rev 42 -w json
+
+    # Print only the value, for a script
+    kvnode get greeting --print-value-only
+
+    # List the first ten keys that start with /shop/
+    kvnode get --prefix /shop/ --keys-only --limit 10
+
+    # Read the value of two hours ago
     kvnode get greeting --at 2h
+
+    A missing key prints nothing, and is not an error. With RANGE_END, it reads the keys from KEY up
+    to, but not including, RANGE_END. `--prefix ""` reads all keys.
     """
     options = _range_options(args)
     out = output(args, "table")
@@ -141,11 +151,19 @@ def is_serializable(word: str) -> bool:
     with_message.MESSAGE,
 )
 def put(args: Args) -> None:
-    """Puts the given key into the store. Without VALUE, reads the value from standard input.
+    """Writes a key.
 
+    # Create a key, or replace its value
     kvnode put greeting hello
+
+    # Store a file, and say why
     kvnode put config/app.yaml -m "Raise the pool size" < app.yaml
-    kvnode put -- -key -value            a key or value that starts with -
+
+    # Write a value that starts with a dash
+    kvnode put -- offset -1
+
+    Without VALUE, it reads the value from standard input. For a key that expires, see `kvnode lease
+    grant --help`.
     """
     from_stdin = len(args.positional) == 1 and not args.ignore_value
     options = _put_options(args, sys.stdin.buffer.read() if from_stdin else b"")
@@ -200,11 +218,19 @@ def lease_id(text: str, what: str = "bad lease ID arg") -> int:
     with_message.MESSAGE,
 )
 def delete(args: Args) -> None:
-    """Removes the specified key or range of keys [key, range_end).
+    """Deletes a key or a range of keys, and prints how many it deleted.
 
-    kvnode del greeting
-    kvnode del --prefix /tmp/ --prev-kv
+    # Delete one key, and say why
+    kvnode del greeting -m "No longer used"
+
+    # Delete all keys that start with /cache/, and print them
+    kvnode del --prefix /cache/ --prev-kv
+
+    # Delete the keys from a up to, but not including, f
     kvnode del a f --range
+
+    End a prefix with a slash: `--prefix /shop` also deletes /shop2/a. After a mistake, `kvnode
+    history` shows the revision, and `kvnode revert` brings the keys back.
     """
     options = _del_options(args)
     body = messages.delete_range_request(**options)
@@ -240,9 +266,14 @@ def _del_options(args: Args) -> dict[str, Any]:
 
 @client_command("REVISION", switch("physical", "Wait until the space is free"))
 def compaction(args: Args) -> None:
-    """Discards all versions that were superseded before REVISION.
+    """Discards the history before a revision, to free space.
 
-    kvnode compaction 1000
+    # Look up the current revision, then drop the history before revision 42
+    kvnode status
+    kvnode compaction 42
+
+    Each change gets a number, its revision, and the store keeps the old values. After a compaction
+    you can't read, watch or roll back to an earlier revision. Current values always stay.
     """
     (text,) = positional(args, 1, "compaction command needs 1 argument", "kvnode compaction REV")
     revision = parse_int64(text, Fault(f'revision "{text}" is not a number'))

@@ -23,7 +23,14 @@ _RENEWALS = 3        # keep-alives per TTL
 
 @client_command("TTL")
 def grant(args: Args) -> None:
-    """Creates a lease of TTL seconds and prints its id."""
+    """Creates a lease: a timer that deletes its keys when it runs out.
+
+    # Make a key that expires in a minute; use the ID that grant prints
+    kvnode lease grant 60
+    kvnode put /workers/a alive --lease 694d77aa9e38260f
+
+    TTL is the time to live, in seconds. `kvnode lease keep-alive` restarts the timer.
+    """
     (text,) = positional(args, 1, "lease grant command needs TTL argument", "kvnode lease grant 60")
     ttl = parse_int64(text, Fault(f'bad TTL ("{text}")', EXIT_ARGS, "give seconds, such as 60"))
     _request(args, lambda client: client.grant(ttl), "failed to grant lease",
@@ -32,7 +39,11 @@ def grant(args: Args) -> None:
 
 @client_command("LEASE")
 def revoke(args: Args) -> None:
-    """Revokes a lease and deletes the keys attached to it."""
+    """Revokes a lease and deletes the keys attached to it.
+
+    # End a lease now, and delete its keys
+    kvnode lease revoke 694d77aa9e38260f
+    """
     number = lease_id(*positional(args, 1, "lease revoke command needs 1 argument"))
     _request(args, lambda client: client.revoke(number), "failed to revoke lease",
              f"lease {number:016x} revoked")
@@ -40,7 +51,11 @@ def revoke(args: Args) -> None:
 
 @client_command("LEASE", switch("keys", "Get keys attached to this lease"))
 def timetolive(args: Args) -> None:
-    """Prints the granted and the remaining time of a lease."""
+    """Prints the granted and the remaining time of a lease.
+
+    # See when a lease expires, and which keys go with it
+    kvnode lease timetolive 694d77aa9e38260f --keys
+    """
     number = lease_id(*positional(args, 1, "lease timetolive command needs lease ID as argument"))
 
     def lines(lease: Any) -> list[str]:
@@ -55,14 +70,25 @@ def timetolive(args: Args) -> None:
 
 @client_command()
 def list_command(args: Args) -> None:
-    """Lists all leases in order of expiry."""
+    """Lists all leases in order of expiry.
+
+    # Print the IDs of all leases
+    kvnode lease list
+    """
     _request(args, Client.leases, "", lambda response: [
         f"found {len(response.leases)} leases", *(f"{lease.id:016x}" for lease in response.leases)])
 
 
 @client_command("LEASE", switch("once", "Renew the lease once and exit"))
 def keep_alive(args: Args) -> None:
-    """Keeps a lease alive until it is revoked."""
+    """Renews a lease again and again, so that its keys stay.
+
+    # Keep a lease alive until Ctrl-C
+    kvnode lease keep-alive 694d77aa9e38260f
+
+    # Restart its timer once
+    kvnode lease keep-alive 694d77aa9e38260f --once
+    """
     number = lease_id(*positional(args, 1, "lease keep-alive command needs lease ID as argument"))
     out = output(args, "table")
     with connect(args) as client:

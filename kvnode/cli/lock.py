@@ -23,10 +23,11 @@ _LOST = "its key was deleted, or its lease was not renewed in time; another prog
 def lock(args: Args) -> None:
     """Acquires a named lock, and holds it while COMMAND runs or until Ctrl-C.
 
+    # Run a job on only one machine at a time; the others wait
+    kvnode lock jobs -- ./nightly.sh --all
+
     COMMAND gets ETCD_LOCK_KEY and ETCD_LOCK_REV in its environment. Its exit status is passed on.
     If the lock is lost, COMMAND gets SIGTERM and the exit status is 1.
-
-    kvnode lock jobs -- ./nightly.sh --all
     """
     if not args.positional:
         raise Fault("lock takes a lock name argument and an optional command to execute", EXIT_ARGS)
@@ -48,8 +49,13 @@ def lock(args: Args) -> None:
 def elect(args: Args) -> None:
     """Campaigns in an election and leads until Ctrl-C, or observes the election.
 
-    kvnode elect masters node-1
-    kvnode elect masters --listen
+    # Wait to become the leader, and announce the value node-1
+    kvnode elect scheduler node-1
+
+    # Print the leader, and each new one
+    kvnode elect scheduler --listen
+
+    The election is among your own programs. It does not affect the cluster's leader.
     """
     error = "elect takes one election name argument and an optional proposal argument"
     name, *proposal = map(os.fsencode, positional(args, 1, error, optional=1))

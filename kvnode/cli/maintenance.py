@@ -22,7 +22,17 @@ _FINDINGS_SHOWN = 20
 @client_command(
     "", CLUSTER, Flag("data-dir", "Defragment the files of a stopped node instead", metavar="DIR"))
 def defrag(args: Args) -> int:
-    """Defragments the storage of each endpoint's member. kvnode keeps accepting writes."""
+    """Shrinks the database files, and gives their free space back to the disk.
+
+    # Shrink the files of all members, one after the other
+    kvnode defrag --cluster
+
+    # Shrink those of a stopped node
+    kvnode defrag --data-dir /var/lib/kvnode
+
+    It helps if `kvnode status` shows a "db size" far above "in use". kvnode keeps accepting writes
+    meanwhile.
+    """
     if args.data_dir:
         return _defrag_stopped(args.data_dir)
     output(args)
@@ -58,9 +68,13 @@ def _defrag_stopped(data_dir: str) -> int:
 
 @command("DATA-DIR")
 def verify(args: Args) -> int:
-    """Checks the log, the storage and the small files of a stopped node. Exits with 1 on damage.
+    """Checks all files of a stopped node, and exits with 1 if one is damaged.
 
-    After a crash, the storage is at its last flush, and the log has the entries after that.
+    # Check a node's data after a disk error
+    kvnode verify /var/lib/kvnode
+
+    After a crash, the database may be behind the log. That is no damage: the node catches up when
+    it starts.
     """
     root = _existing(args)
     state = root / "member" / "state"
@@ -136,7 +150,10 @@ def _flushed(folder: Path) -> int:
 
 @command("DIR", SIMPLE_OR_JSON)
 def wal_dump(args: Args) -> None:
-    """Prints one line per record. Exits with 1 if any record is damaged.
+    """Prints each record of the write-ahead log. Exits with 1 if one is damaged.
+
+    # See the last records that a node wrote
+    kvnode wal dump /var/lib/kvnode | tail
 
     DIR is the data directory of a stopped node, or the wal folder in it.
     """
@@ -150,7 +167,11 @@ def wal_dump(args: Args) -> None:
 
 @command("DIR")
 def wal_verify(args: Args) -> int:
-    """Checks every record and the order of the segments. Exits with 1 if the log is damaged."""
+    """Checks the write-ahead log, and exits with 1 if it is damaged.
+
+    # Check only the log; `kvnode verify` also checks the database
+    kvnode wal verify /var/lib/kvnode
+    """
     return 0 if _verify_wal(_wal_folder(_existing(args))) else EXIT_ERROR
 
 

@@ -23,7 +23,13 @@ _ID_HINT = "`kvnode member list` shows the IDs"
 def list_command(args: Args) -> None:
     """Lists all members in the cluster.
 
-    With -w simple: id, status, name, peer URLs, client URLs, is learner
+    # Show the members with their IDs and addresses
+    kvnode member list -w table
+
+    # List them while the cluster has no quorum
+    kvnode member list --consistency s
+
+    The columns are ID, status, name, peer URLs, client URLs, and whether the member is a learner.
     """
     out = output(args)
     serializable = is_serializable(args.consistency)
@@ -42,7 +48,11 @@ def list_command(args: Args) -> None:
 def add(args: Args) -> None:
     """Adds a member, and prints the settings to start it with.
 
-    kvnode member add n4 --peer-urls=http://10.0.0.4:2380
+    # Announce a new member, before you start it
+    kvnode member add n4 --peer-urls http://10.0.0.4:2380
+
+    The member begins as a learner: it copies the data, but does not vote. It becomes a voter when
+    it has caught up.
     """
     if not args.positional:
         raise Fault("member name not provided", EXIT_ARGS, "kvnode member add NAME --peer-urls=URL")
@@ -67,19 +77,31 @@ def add(args: Args) -> None:
 
 @client_command("MEMBER-ID")
 def remove(args: Args) -> None:
-    """Removes a member from the cluster."""
+    """Removes a member from the cluster.
+
+    # Remove a member for good; `kvnode member list` shows the IDs
+    kvnode member remove 8e9e05c52164694d
+    """
     _change(args, "removed from", Client.member_remove, _member_id(args))
 
 
 @client_command("MEMBER-ID")
 def promote(args: Args) -> None:
-    """Promotes a learner that has caught up to a voter."""
+    """Promotes a learner that has caught up to a voter.
+
+    # Let a member that was added with --learner vote
+    kvnode member promote 8e9e05c52164694d
+    """
     _change(args, "promoted in", Client.member_promote, _member_id(args))
 
 
 @client_command("MEMBER-ID", Flag("peer-urls", "The member's new peer URLs"))
 def update(args: Args) -> None:
-    """Changes the peer URLs of a member."""
+    """Changes the peer URLs of a member.
+
+    # Tell the cluster that a member has a new address
+    kvnode member update 8e9e05c52164694d --peer-urls http://10.0.0.9:2380
+    """
     _change(args, "updated in", Client.member_update, _member_id(args), _peer_urls(args))
 
 
@@ -88,7 +110,11 @@ member = {"list": list_command, "add": add, "remove": remove, "promote": promote
 
 @client_command("MEMBER-ID")
 def move_leader(args: Args) -> None:
-    """Transfers leadership to another member. The endpoint may be any member."""
+    """Transfers leadership to another member. The endpoint may be any member.
+
+    # Make this member the leader; `kvnode member list` shows the IDs
+    kvnode move-leader 8e9e05c52164694d
+    """
     target = _member_id(args, "move-leader command needs 1 argument")
     out = output(args, "table", "fields", "protobuf")
     leader, endpoint = _find_leader(args)

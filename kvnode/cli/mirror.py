@@ -45,11 +45,12 @@ _PROBE_LEASE_SECONDS = 60
 def make_mirror(args: Args) -> None:
     """Copies keys to another cluster, then copies each change until Ctrl-C.
 
+    # Keep a copy of /shop/ in a second cluster
+    kvnode make-mirror --prefix /shop/ http://standby:2379
+
     Each revision is applied atomically if it fits into --max-txn-ops. The number of copied changes
     is printed every 30 seconds. When it stops, it says where to continue. It exits with 7 if the
     outcome of its last write is unknown, and with 8 if it fails after it has copied something.
-
-    kvnode make-mirror --prefix /config/ http://backup:2379
     """
     (destination,) = positional(args, 1, "make-mirror takes one destination argument")
     refuse_both(args, "dest-prefix", "no-dest-prefix")

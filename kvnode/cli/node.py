@@ -12,7 +12,7 @@ from kvnode import __version__
 from kvnode.base.errors import ConfigError
 from kvnode.base.versions import API_VERSION, ETCD_VERSION
 from kvnode.cli.fault import EXIT_ARGS, EXIT_FEATURE, Fault
-from kvnode.cli.flags import Args, Command, Flag, command, number, positional, switch
+from kvnode.cli.flags import HELP_FLAGS, Args, Command, Flag, command, number, positional, switch
 from kvnode.cli.printing import report, write_line
 from kvnode.cli.session import client_command
 
@@ -22,22 +22,41 @@ class NodeCommand(Command):
 
     def parse(self, name: str, argv: Iterable[str]) -> Args:
         argv = list(argv)
-        return Args(help=any(word in ("-h", "-help", "--help") for word in argv), positional=argv)
+        return Args(help=any(word in (*HELP_FLAGS, "-help") for word in argv), positional=argv)
 
-    def help(self, name: str) -> str:
+
+class ServeCommand(NodeCommand):
+    """`serve`, whose help lists a node's flags."""
+
+    def flag_sections(self) -> dict[str, list[Flag]]:
         from kvnode.base.config_loading import flags_help
 
-        return f"{super().help(name)}\n{flags_help()}\n"
+        return {heading: [Flag(name, text, metavar=metavar) for name, metavar, text in rows]
+                for heading, rows in flags_help().items()}
 
 
 def serve(args: Args) -> int:
     """Runs a node in the foreground, until SIGTERM or Ctrl-C.
 
+    # Run a node for this machine, on port 2379
+    kvnode serve
+
+    # Serve other machines too, on a network that you trust
+    kvnode serve --data-dir /var/lib/kvnode \\
+        --listen-client-urls http://10.0.0.1:2379 \\
+        --advertise-client-urls http://10.0.0.1:2379
+
+    # Keep a week of history; by default it grows without a limit
+    kvnode serve --auto-compaction-retention 168h
+
+    # Read the settings from a file
+    kvnode serve --config-file kvnode.yaml
+
+    The flags are etcd's. Each has a variable, such as KVNODE_DATA_DIR for --data-dir. To try a
+    cluster on one machine, run `kvnode dev`.
+
     Settings are taken from flags first, then from KVNODE_* variables, then from --config-file.
     Without a config file, ETCD_* variables take its place.
-
-    kvnode serve
-    kvnode serve --name n1 --data-dir /var/lib/kvnode --listen-client-urls http://10.0.0.1:2379
     """
     loaded = _load(args.positional)
     from kvnode.server.supervisor import run
@@ -46,9 +65,16 @@ def serve(args: Args) -> int:
 
 
 def show(args: Args) -> None:
-    """Prints each configuration value and, with --origin, where it came from.
+    """Prints the settings that `kvnode serve` would start with.
 
-    Accepts the flags of `serve`, and -w json.
+    # See which flag, variable or file sets each value
+    kvnode config show --origin
+
+    # Check a file before you restart a node with it
+    kvnode config show --config-file kvnode.yaml
+
+    It accepts the flags of `serve`, and -w json. It asks no running node. To see the keys in the
+    store, use `kvnode get` or `kvnode export`.
     """
     origin, as_json, rest = _split(args.positional)
     loaded = _load(rest)
@@ -67,7 +93,7 @@ def show(args: Args) -> None:
         write_line(f"{name} = {value}" + (f"    # {where}" if origin else ""))
 
 
-serve_command = NodeCommand(serve)
+serve_command = ServeCommand(serve)
 config = {"show": NodeCommand(show, "[--origin]")}
 
 
@@ -109,14 +135,17 @@ def _load(arguments: list[str]) -> Any:
            "+10  [2379, raised in steps of 100 if in use]", None, 1, 65535),
 )
 def dev(args: Args) -> int:
-    """Runs a cluster on loopback until Ctrl-C.
+    """Runs a cluster on this machine until Ctrl-C, for trying things out.
+
+    # Start three members
+    kvnode dev
+
+    # Start five, and pass a flag of `serve` to each
+    kvnode dev --nodes 5 -- --log-level=debug
 
     Each member is a separate node. A member that exits is not restarted; the command to restart it
     is printed instead. Running again with the same directory resumes the same cluster and data.
     KVNODE_* and ETCD_* variables are ignored.
-
-    kvnode dev
-    kvnode dev --nodes 5 -- --log-level=debug
     """
     if args.positional and args.dash != 0:
         raise Fault(f"unexpected argument {args.positional[0]}", EXIT_ARGS,
@@ -130,7 +159,12 @@ def dev(args: Args) -> int:
 
 @command("FILE")
 def zmq_key(args: Args) -> None:
-    """Prints the public key for the secret key in FILE. Creates FILE if it does not exist.
+    """Creates or shows a key that encrypts the native (ZeroMQ) port.
+
+    # Create a node's secret key, and save its public key
+    kvnode zmq-key server.curve > server.curve.pub
+
+    FILE holds the secret key, and is created if it does not exist. Only the public key is printed.
 
     Give a node its secret key with --zmq-key-file, and its clients' public keys with
     --zmq-allowed-keys-file. Give a client its secret key with --curve-key, and the node's public
@@ -150,7 +184,11 @@ def zmq_key(args: Args) -> None:
 
 @client_command("", switch("all", "Print all details, like `kvnode --version`"))
 def version(args: Args) -> None:
-    """Prints the version of kvnode and of the etcd API that it implements."""
+    """Prints the version of kvnode and of the etcd API that it implements.
+
+    # Print the details for a bug report
+    kvnode version --all
+    """
     if not args.all:
         # Scripts compare etcdctl's output with etcd's version numbers.
         called = os.path.basename(sys.argv[0])

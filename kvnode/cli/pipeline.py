@@ -133,10 +133,13 @@ _WRITE_FLAGS = (
 
 @command("[PATH|-]...", _PREFIX, *_FILE_FLAGS)
 def validate(args: Args) -> None:
-    """Checks a source as `kvnode import` would, without a server.
+    """Checks files as `kvnode import` would, without a server.
 
+    # Check that a folder can be imported
+    kvnode validate config/
+
+    # Also check its values against a JSON Schema
     kvnode validate config/ --schema config.schema.json
-    kvnode validate dashboards/ --format files
 
     With --format files, it also checks the syntax of each file, by its extension.
 
@@ -160,9 +163,13 @@ def validate(args: Args) -> None:
 def diff(args: Args) -> int:
     """Lists the keys that `kvnode import` would add (+), change (~) and delete (-).
 
-    kvnode diff config/ --prefix /shop/ --prune
-    kvnode diff config/ --prefix /shop/ --prune --save shop.plan -w markdown
-    kvnode diff --source-endpoints http://staging:2379 --prefix /shop/ --show-values
+    # Compare a folder with the store
+    kvnode diff config/ --prefix /shop/ --prune --show-values
+
+    # Save the difference as a plan, to publish it after a review
+    kvnode diff config/ --prefix /shop/ --prune --save shop.plan
+
+    # See what has changed in the last two hours
     kvnode diff --prefix /shop/ --at 2h
 
     With --at and without a source, it lists what has changed in the store since then. With
@@ -205,10 +212,19 @@ def diff(args: Args) -> int:
 def import_command(args: Args) -> int:
     """Publishes files, folders, standard input (-) or another store under a prefix.
 
+    # See what would change
+    kvnode import config/ --prefix /shop/ --dry-run
+
+    # Make /shop/ equal to the folder, and delete its other keys
     kvnode import config/ --prefix /shop/ --prune -m "Raise the pool size"
-    kvnode import --plan shop.plan -m "Raise the pool size"
-    kvnode import defaults.yml production.yml --prefix /shop/ --override
-    consul kv export | kvnode import - --format consul --prefix /consul/
+
+    # Publish a plan from `kvnode diff --save`
+    kvnode import --plan shop.plan
+
+    # Copy the keys from another store
+    kvnode import --source-endpoints http://staging:2379 --prefix /shop/
+
+    If config/db.yml has the line `pool: 20`, the key /shop/db/pool gets the value 20.
 
     It reads the whole source, and then writes the keys that differ in one revision. After any
     failure, run the same command again. A plan is refused if a key that it compared has changed.
@@ -234,8 +250,11 @@ def import_command(args: Args) -> int:
 def revert(args: Args) -> None:
     """Undoes the changes of a revision, by writing a new one.
 
-    kvnode revert 42 --prefix /shop/
-    kvnode revert 42-57 60 --prefix /shop/ --no-atomic
+    # See what undoing revision 42 would change
+    kvnode revert 42 --prefix /shop/ --dry-run
+
+    # Undo revisions 42 to 45; `kvnode history` shows the numbers
+    kvnode revert 42-45 --prefix /shop/ -m "The pool was too large"
 
     It touches only the keys that these revisions changed, and refuses if one of them has changed
     since. A range includes both ends. The exit statuses are those of `kvnode import`.
@@ -257,9 +276,14 @@ def revert(args: Args) -> None:
 def rollback(args: Args) -> None:
     """Returns a prefix to an earlier revision or time, by writing a new revision.
 
+    # See what going back to revision 41 would change
     kvnode rollback --prefix /shop/ --at 41 --dry-run
-    kvnode rollback --prefix /shop/ --at 2027-01-05T12:00Z -m "The pool was too large"
-    kvnode rollback --prefix /shop/ --at 3d --archive s3://backups/prod
+
+    # Undo all changes of the last two hours
+    kvnode rollback --prefix /shop/ --at 2h -m "The pool was too large"
+
+    # Go back further than the cluster remembers
+    kvnode rollback --prefix /shop/ --at 3d --archive s3://bucket/folder
 
     Keys that were created since are deleted, unless they are leased or excluded. The exit
     statuses are those of `kvnode import`.
@@ -287,15 +311,20 @@ def rollback(args: Args) -> None:
     _SHOW_VALUES, *ARCHIVE_FLAGS,
 )
 def history(args: Args) -> None:
-    """Lists the revisions that changed a prefix, with time, author and message, the newest first.
+    """Lists who changed which keys, when and why. The newest change comes first.
 
+    # See the last ten changes in a folder
     kvnode history --prefix /shop/ --limit 10
-    kvnode history --prefix /shop/ --author alice --since 7d -w json
-    kvnode history /shop/db/pool --show-values
-    kvnode history /shop/db/pool --archive s3://backups/prod
 
-    If a part of the period after --since has been compacted, or is a gap in the archive, it lists
-    the rest and exits with 1. With --archive it needs no cluster.
+    # See the old and new values of one key
+    kvnode history /shop/db/pool --show-values
+
+    # See what alice has changed in the last week
+    kvnode history --prefix /shop/ --author alice --since 7d
+
+    The cluster forgets its history at a compaction. --archive reads older changes from a backup,
+    and needs no cluster. If a part of the period after --since is missing, the command lists the
+    rest and exits with 1.
     """
     from kvnode import pipeline
 
@@ -321,8 +350,11 @@ def history(args: Args) -> None:
 def blame(args: Args) -> None:
     """Lists each key with the revision, time, author and message of its last change.
 
+    # See who last changed each key in a folder
     kvnode blame --prefix /shop/
-    kvnode blame /shop/db/pool --at 2h -w json
+
+    # See who had set the value that a key had two hours ago
+    kvnode blame /shop/db/pool --at 2h
 
     A key keeps its time and author through compaction.
     """
@@ -348,10 +380,15 @@ def blame(args: Args) -> None:
     *ARCHIVE_FLAGS,
 )
 def export(args: Args) -> None:
-    """Writes the keys under a prefix as they are at one revision, except leased keys.
+    """Writes the keys under a prefix to a file, or prints them.
 
-    kvnode export --prefix /shop/ > shop.jsonl
-    kvnode export --prefix /shop/ --at 7d --format files --output shop/
+    # Print a folder of keys as YAML
+    kvnode export --prefix /shop/ --format yaml
+
+    # Save it as it was a week ago
+    kvnode export --prefix /shop/ --at 7d --output shop.jsonl
+
+    All keys are read at the same revision. Keys with a lease are left out.
 
     Names are relative to the prefix, so give --prefix again when you import them.
     """
@@ -375,11 +412,13 @@ def export(args: Args) -> None:
     *PROGRESS_FLAGS,
 )
 def du(args: Args) -> None:
-    """Shows what fills the store: the largest folders and keys, and the most often written keys.
+    """Shows which folders and keys fill the store, and which change most often.
 
+    # Find what takes the space
     kvnode du
-    kvnode du --prefix /registry/ --depth 1 -w json
-    kvnode du --snapshot backup.db
+
+    # Look into one folder
+    kvnode du --prefix /shop/ --depth 1
 
     Sizes are those of keys and values. History is what a compaction would free. It reads all
     values below the prefix and writes nothing, so it also works when the store is full.

@@ -19,7 +19,13 @@ from kvnode.cli.printing import report, write_line
          "they don't serve", metavar="NAME"),
 )
 def recover(args: Args) -> None:
-    """Makes the most up-to-date stopped member the only member of its cluster.
+    """Makes a cluster writable again after most of its members are lost for good.
+
+    # Stop the last member, then make it a cluster of one
+    kvnode recover /var/lib/kvnode
+
+    # With two survivors out of five, let it choose the newer one
+    kvnode recover n1.kvnode n2.kvnode
 
     Give the data directories of all surviving members; copy them from other machines if needed.
     The member with the most recent log keeps all its entries. The others are fenced, so they refuse

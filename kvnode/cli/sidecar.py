@@ -53,6 +53,10 @@ def _mode(text: str) -> int:
 def render(args: Args) -> None:
     """Writes files from Jinja2 templates and the keys under a prefix.
 
+    # Try a template, and print the result
+    kvnode render nginx.conf.j2 - --prefix /web/
+
+    # Keep a file current, check each version, and reload the program
     kvnode render nginx.conf.j2 /etc/nginx/nginx.conf --prefix /web/ --follow \\
         --check 'nginx -t -c {file}' --reload 'nginx -s reload'
 
@@ -145,7 +149,11 @@ async def _wait_open(feed: Feed) -> None:
 def exec_command(args: Args) -> None:
     """Runs a program with the keys under a prefix as environment variables.
 
-    kvnode exec --prefix /shop/ -- ./server --port 80
+    # See which variables a program would get
+    kvnode exec --prefix /shop/ -- env
+
+    # Start a server, with the last known keys if the store is down
+    kvnode exec --prefix /shop/ --cache shop.cache -- ./server --port 80
 
     The key /shop/db/host becomes DB_HOST. The program replaces this process, so it gets its signals
     and sets its exit status.
@@ -200,7 +208,8 @@ def _become(command: list[str], variables: dict[bytes, bytes]) -> NoReturn:
 def register(args: Args) -> None:
     """Announces a service while its check passes, until SIGTERM or Ctrl-C.
 
-    kvnode register services/web 10.0.0.5:80 --check http://10.0.0.5/health --dns web.example.com
+    # List this server under services/web while it is healthy
+    kvnode register services/web 10.0.0.5:80 --check http://10.0.0.5/health
 
     The entry is the key NAME/ADDRESS. etcd's gRPC resolver finds it as etcd:///NAME. It returns by
     itself after an outage.

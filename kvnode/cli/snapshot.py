@@ -51,10 +51,15 @@ def restore_flags(bump: int | None, bump_text: str) -> tuple[Flag, ...]:
 @client_command(
     "FILE", Flag("data-dir", "Read the files of a stopped member instead", metavar="DIR"))
 def save(args: Args) -> None:
-    """Saves a snapshot of the member at the endpoint.
+    """Copies all data of a member into one file, in etcd's format.
 
-    kvnode snapshot save --endpoints 10.0.0.1:2379 backup.db
-    kvnode snapshot save --data-dir /var/lib/kvnode backup.db       needs no quorum and no login
+    # Save the data of a running member
+    kvnode snapshot save backup.db
+
+    # Save that of a stopped member; this needs no quorum and no login
+    kvnode snapshot save --data-dir /var/lib/kvnode backup.db
+
+    For regular backups, use `kvnode backup`. It also compresses, verifies and expires them.
     """
     from kvnode.base.atomic_file import remove_leftovers
     from kvnode.client.snapshot_download import save as save_file
@@ -83,7 +88,11 @@ def save(args: Args) -> None:
 
 @client_command("FILE")
 def status(args: Args) -> None:
-    """Checks a snapshot and shows its hash, revision, key count, size and version."""
+    """Checks a snapshot and shows its hash, revision, key count, size and version.
+
+    # Check a snapshot before you rely on it
+    kvnode snapshot status backup.db -w table
+    """
     from kvnode.etcd_snapshot.source import Source
 
     (path,) = positional(args, 1, "snapshot status requires exactly one argument")
@@ -111,6 +120,10 @@ def status(args: Args) -> None:
 )
 def restore(args: Args) -> None:
     """Creates a member's data directory from a snapshot.
+
+    # Restore a single node, and start it
+    kvnode snapshot restore backup.db --name n1 --data-dir n1.kvnode
+    kvnode serve --name n1 --data-dir n1.kvnode
 
     Afterwards, start the node with the same member flags. To restore several members, run it on
     each machine with the same file, --initial-cluster and revision flags. They form a new cluster,
@@ -183,7 +196,14 @@ snapshot = {"save": save, "status": status, "restore": restore}
     _RECORD,
 )
 def migrate(args: Args) -> None:
-    """Converts the data of a stopped etcd: keys and their history, leases, users and alarms.
+    """Converts the data of a stopped etcd: keys, history, leases, users and alarms.
+
+    # Convert a single node
+    kvnode migrate --source-data-dir /var/lib/etcd --data-dir /var/lib/kvnode
+
+    # Convert member n1 of three, from the directories of a majority
+    kvnode migrate --source-data-dir n1.etcd,n2.etcd --name n1 \\
+        --data-dir n1.kvnode
 
     The old directory is not modified. Revisions are preserved, so watchers can resume. Members keep
     their IDs: run it once for each --name, with the same --source-data-dir. With

@@ -42,17 +42,26 @@ _HINT = 'a comparison looks like mod("key") > "0", a request like put key "value
 
 @client_command("", switch("interactive i", "Prompt for each section"))
 def txn(args: Args) -> None:
-    """Processes all the requests on standard input in one transaction.
+    """Compares keys, and then reads or writes, all in one atomic step.
 
+    # Raise the pool size only if it is still 10; otherwise read it
     kvnode txn <<'END'
-    mod("key1") > "0"
+    value("/shop/db/pool") = "10"
 
-    put key1 "overwrote-key1"
+    put /shop/db/pool 20
 
-    put key1 "created-key1"
-    put key2 "some extra key"
+    get /shop/db/pool
 
     END
+
+    # Type the three sections at a prompt
+    kvnode txn --interactive
+
+    The input has three sections, and each ends with an empty line: the comparisons, the requests to
+    run if all of them hold, and the requests to run otherwise. A request is a get, put or del.
+
+    You can compare a key's value, version, lease, create (its first revision) or mod (its last
+    one), with `=`, `!=`, `<` or `>`. `version("a") = "0"` means that the key a does not exist.
     """
     positional(args, 0, "txn command does not accept argument")
     out = output(args, "table")

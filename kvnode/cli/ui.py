@@ -25,8 +25,11 @@ _CALL_SECONDS = 10.0
 def ui(args: Args) -> None:
     """Shows the store in a browser: keys, their history, and the cluster.
 
+    # Open the console in your browser
     kvnode ui
-    kvnode ui --context production --read-only
+
+    # Look at another cluster, without the risk of changing it
+    kvnode ui --context prod --read-only
 
     It works with kvnode and etcd, and runs until you press Ctrl-C. The address that it prints has a
     secret token. Anybody on this machine who knows it can act as your user.

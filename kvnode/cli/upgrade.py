@@ -21,9 +21,11 @@ FINISH_SECONDS = 15.0       # the leader waits for members that don't respond
 
 @client_command("", CONSISTENCY)
 def status(args: Args) -> None:
-    """Lists the version of each member, and the format in force.
+    """Lists each member's version of kvnode, and the data format in force.
 
-    With -w simple: id, name, version, its newest format, the format in force
+    # See which members still run the old version
+    kvnode upgrade status -w table
+
     A member that is down is listed with the version that it last ran.
     """
     out = output(args, "fields")
@@ -37,7 +39,10 @@ def status(args: Args) -> None:
 
 @client_command()
 def finish(args: Args) -> None:
-    """Puts the newest format in force. After that, no member can go back to the old version.
+    """Switches the cluster to the newest data format. This can't be undone.
+
+    # Finish, once you are sure that no member must go back to the old version
+    kvnode upgrade finish
 
     It is refused unless every member is up, runs the new version, and has rehearsed the migration
     of its data. Repeating it is harmless.

@@ -39,11 +39,17 @@ _COUNT = "bad number of arguments"
 def watch(args: Args) -> None:
     """Prints changes of a key, a range or a prefix as they happen.
 
+    # Print each change in a folder, until Ctrl-C
+    kvnode watch --prefix /shop/
+
+    # Begin with the changes that you have missed since revision 42
+    kvnode watch --prefix /shop/ --rev 42
+
+    # Run a command after each change
+    kvnode watch /config/app -- systemctl reload app
+
     COMMAND runs once for each event, with ETCD_WATCH_REVISION, ETCD_WATCH_EVENT_TYPE,
     ETCD_WATCH_KEY and ETCD_WATCH_VALUE in its environment.
-
-    kvnode watch --prefix /config/
-    kvnode watch /config/app -- systemctl reload app
     """
     out = output(args, "table", "protobuf")
     if args.interactive:

@@ -20,7 +20,7 @@ from kvnode.api.http.application import Application
 from kvnode.api.service import SERVICES
 from kvnode.base.config import OPTIONS, Config, parse_list
 from kvnode.base.etcd_flags import INERT, REFUSED
-from kvnode.cli.main import COMMANDS
+from kvnode.cli.catalog import COMMANDS
 from tests.support import tables
 from tests.support.paths import ROOT
 from tests.support.tables import table

@@ -79,7 +79,6 @@ def test_snapshot_rate_limits() -> None:
     rows = {name: (shown, origin) for name, shown, origin in loaded.rows()}
     assert rows["snapshot-send-rate-bytes"] == (str(1 << 20), "flag --snapshot-send-rate-bytes")
     assert rows["snapshot-copy-rate-bytes"] == ("0", "variable KVNODE_SNAPSHOT_COPY_RATE_BYTES")
-    assert "--snapshot-send-rate-bytes" in flags_help() and "In bytes/s." in flags_help()
     with pytest.raises(ConfigError, match=r"0 \(no limit\) or at least 64KiB"):
         load("--snapshot-copy-rate-bytes", "4KiB")
 
@@ -418,9 +417,9 @@ def test_log_format() -> None:
 
 
 def test_help_lists_every_option() -> None:
-    text = flags_help()
-    assert all(f"--{name}" in text for name in OPTIONS)
-    assert max(map(len, text.splitlines())) <= 100
+    texts = {name: text for rows in flags_help().values() for name, _, text in rows}
+    assert texts.keys() == {*OPTIONS, "config-file"}
+    assert "In bytes/s." in texts["snapshot-send-rate-bytes"]
 
 
 TLS = "--listen-client-urls=https://127.0.0.1:2379 --cert-file=c --key-file=k"

@@ -18,8 +18,9 @@ import pytest
 from kvnode.base.codes import Code
 from kvnode.base.versions import ETCD_VERSION
 from kvnode.cli import cluster_view, formats, printing
+from kvnode.cli.catalog import COMMANDS
 from kvnode.cli.fault import Fault
-from kvnode.cli.main import COMMANDS, split
+from kvnode.cli.main import split
 from kvnode.cli.txn import parse_compare, split_words, unquote
 from kvnode.client.client import Client
 from kvnode.client.results import RolesResult
@@ -302,7 +303,7 @@ def test_reads_open_no_session(bare: Run, member: Member) -> None:
 
 def test_version_and_help(bare: Run) -> None:
     assert ok(bare("version")).startswith(b"kvnode version: ")
-    text = ok(bare("--help")).decode()
+    text = ok(bare("help", "--all")).decode()
     assert all(f"  {name} " in text for name in COMMANDS)
     assert b"--quota-backend-bytes" in ok(bare("serve", "--help"))
     for name in ("get", "put", "del", "txn", "compaction", "status", "verify", "wal", "defrag"):

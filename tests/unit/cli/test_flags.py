@@ -4,28 +4,19 @@ from __future__ import annotations
 
 import re
 import shlex
-from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
 
+from kvnode.cli.catalog import COMMANDS, load_family
 from kvnode.cli.fault import EXIT_ARGS, Fault
-from kvnode.cli.flags import Command, Flag, by_spelling, is_own
+from kvnode.cli.flags import Flag, by_spelling, is_own
 from kvnode.cli.guesses import MEANINGS
-from kvnode.cli.main import COMMANDS, load
 from kvnode.cli.session import GLOBAL
 from tests.support.commands import Run
 from tests.support.paths import ROOT
 
-
-def all_commands() -> Iterator[tuple[str, Command]]:
-    for name in COMMANDS:
-        found = load(name)
-        for word, command in ({"": found} if isinstance(found, Command) else found).items():
-            yield f"{name} {word}".strip(), command
-
-
-ALL = dict(all_commands())
+ALL = {name: command for top in COMMANDS for name, command in load_family(top).items()}
 OWN = {name: command for name, command in ALL.items() if is_own(name)}
 OWN_FLAGS = {flag.spellings[-1]: flag for command in OWN.values() for flag in command.flags}
 ROWS = re.findall(r"^\| (.+) \| `(-[^`]+)` \| ([a-z, -]+) \|$",
@@ -142,7 +133,7 @@ def test_a_subcommand_may_follow_flags(bare: Run) -> None:
                         "backup --archive list": "backup",
                         "backup --data-dir verify restore": "backup restore",
                         "bench --rate 5 sweep put": "bench sweep"}.items():
-        assert bare(*typed.split(), "--help").out.startswith(f"Usage: kvnode {name} [".encode())
+        assert f"Usage: kvnode {name} [".encode() in bare(*typed.split(), "--help").out
 
 
 def test_a_context_is_never_taken_for_a_temporary_file(bare: Run) -> None:

@@ -16,9 +16,10 @@ import pytest
 
 from kvnode.base.errors import UnavailableError
 from kvnode.cli import wrong_port
+from kvnode.cli.catalog import COMMANDS, load
 from kvnode.cli.fault import hint_for
 from kvnode.cli.flags import Command
-from kvnode.cli.main import COMMANDS, load, split
+from kvnode.cli.main import split
 from kvnode.cli.passwords import ask_password
 from tests.support.authority import Authority
 from tests.support.commands import Run
