@@ -370,7 +370,7 @@ class Config:
                 raise ValueError("can't be negative; 0 keeps all history")
             if mode == "size":
                 # A duration that is left from another mode, such as 1 or 5m, must not be a size.
-                if text != "0" and not text.endswith("B"):
+                if text != "0" and not text.endswith(("B", "i")):
                     raise ValueError("must be a size such as 256MiB in mode size. For a duration, "
                                      "set --auto-compaction-mode=periodic")
                 return mode, option_parsers.parse_size(text)

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable
-from math import inf
+from math import ceil, inf
 from typing import Any
 
 from kvnode.base import limits, ports
@@ -50,15 +50,23 @@ def parse_flag(value: object) -> bool:
     return text in ("1", "t", "true")
 
 
-_SIZE = re.compile(r"(\S+?)\s*([KMG])(?:i?B)?", re.IGNORECASE)
+_SIZE = re.compile(r"(\S+?)\s*([KMG])i?B?", re.IGNORECASE)
+_DECIMAL = re.compile(r"[0-9]{1,18}\.[0-9]{1,18}")
+_UNIT_BYTES = {"B": 1, "K": 1 << 10, "M": 1 << 20, "G": 1 << 30}
 
 
 def parse_size(value: object) -> int:
-    """Parses a number of bytes, or a size such as 64MiB. K, M and G are powers of 1024."""
+    """Parses a number of bytes, or a size such as 64MiB, 256Mi or 1.5G.
+
+    K, M and G are powers of 1024. A fraction of a byte is rounded up, because 0 often means "off".
+    """
     match = _SIZE.fullmatch(value) if isinstance(value, str) else None
     number, unit = match.groups() if match else (value, "B")
+    unit_bytes = _UNIT_BYTES[unit.upper()]
+    if match and _DECIMAL.fullmatch(match[1]):
+        return ceil(float(match[1]) * unit_bytes)
     try:
-        return parse_count(number) << 10 * "BKMG".index(unit.upper())
+        return parse_count(number) * unit_bytes
     except ValueError:
         raise ValueError("must be a number of bytes, or a size such as 64MiB") from None
 

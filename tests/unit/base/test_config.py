@@ -364,6 +364,7 @@ def test_older_option_names_take_effect() -> None:
         ("periodic", "0", 0), ("periodic", "1", 3600), ("periodic", "10h", 36000),
         ("periodic", "30m", 1800), ("periodic", "1h30m", 5400), ("revision", "1000", 1000),
         ("revision", "0", 0), ("size", "256MiB", 256 << 20), ("size", "0", 0),
+        ("size", "256Mi", 256 << 20), ("size", "1.5GiB", 1536 << 20), ("size", "0.0001Ki", 1),
     ],
 )  # fmt: skip
 def test_compaction(mode: str, text: str, meaning: float) -> None:
@@ -382,6 +383,12 @@ def test_parse_flags_like_go() -> None:
 )
 def test_durations(text: str, seconds: float) -> None:
     assert parse_duration(text) == pytest.approx(seconds)
+
+
+@pytest.mark.parametrize("text", ["1.5", "1,5Gi", "Mi", "infG", "1.5e9G", "-1.5G", "1i"])
+def test_wrong_sizes(text: str) -> None:
+    with pytest.raises(ValueError, match="such as 64MiB"):
+        parse_size(text)
 
 
 def test_sizes_and_urls() -> None:
