@@ -18,7 +18,6 @@ from typing import TYPE_CHECKING, Any, cast
 
 from kvnode.base.codes import Code
 from kvnode.base.errors import RequestError
-from kvnode.base.limits import REQUEST_BYTES_CEILING, REQUEST_BYTES_DEFAULT
 from kvnode.base.times import When, format_iso
 from kvnode.cli.backup_flags import ARCHIVE_FLAGS, open_source
 from kvnode.cli.fault import (
@@ -33,20 +32,30 @@ from kvnode.cli.fault import (
 from kvnode.cli.flags import (
     Args,
     Flag,
-    choice,
     command,
     number,
     positional,
     refuse_both,
-    switch,
     when,
 )
 from kvnode.cli.guesses import REVERT_OR_ROLLBACK
+from kvnode.cli.pipeline_flags import (
+    EXCLUDE,
+    FILE_FLAGS,
+    LISTS,
+    PREFIX,
+    REJECTS,
+    SAFEGUARD_FLAGS,
+    SHOW_VALUES,
+    SOURCE_FLAGS,
+    TARGET_FLAGS,
+    WRITE_FLAGS,
+    parse_documents,
+)
 from kvnode.cli.printing import report, write_line
 from kvnode.cli.progress_bar import PROGRESS_FLAGS, wants_bar
 from kvnode.cli.session import GLOBAL, client_command, connect, output
 from kvnode.cli.session import flag as global_flag
-from kvnode.cli.with_message import MESSAGE
 
 if TYPE_CHECKING:
     from kvnode.cli.pipeline_output import Display
@@ -55,83 +64,11 @@ if TYPE_CHECKING:
     from kvnode.pipeline.archives import RecordedPast
 
 _CALL_SECONDS = 30.0
+_HISTORY_ON_TERMINAL = 20       # revisions
 _A_WHEN = "a revision, or a time such as 2027-01-05T12:00Z or 2h (ago)"
 
 
-def _parse_max_deletes(text: str) -> str:
-    from kvnode.pipeline.deletions import parse_limit
-
-    parse_limit(text)
-    return text
-
-
-def _parse_documents(text: str | None) -> str | list[int] | None:
-    if text is None or text == "all":
-        return text
-    if not re.fullmatch(r"[0-9]{1,9}(,[0-9]{1,9})*", text):
-        raise Fault("--documents must be all, or numbers such as 1,3", EXIT_ARGS)
-    return [*map(int, text.split(","))]
-
-
-_PREFIX = Flag("prefix", "The folder of keys to work on, such as /shop/", "", "PREFIX",
-               parse=os.fsencode)
-_EXCLUDE = Flag("exclude", "Keys below the prefix that belong to others, such as 'team/**'; "
-                "comma-separated or repeated", None, "PATTERNS", repeats=True)
-_TARGET_FLAGS = (_PREFIX, _EXCLUDE, *PROGRESS_FLAGS)
-_REJECTS = Flag("rejects", "List the skipped records in this file, outside the source", None,
-                "FILE")
-_LISTS = choice("lists", "A list is one json value, or has numbered keys, or padded "
-                "ones that sort as its items do  [json]", ("json", "numbered", "padded"))
-_FILE_FLAGS = (
-    Flag("format", "jsonl, yaml, json, toml, env, properties, files, consul or etcdctl"
-         "  [by extension and content]", None, "WORD"),
-    _LISTS,
-    number("json-depth", "A map or list this deep in its file is one JSON value", None, 0),
-    switch("no-file-names", "Leave the names of files and folders out of the keys"),
-    Flag("empty-map", "The value of an empty map  [{}]", None),
-    Flag("documents", "The documents to read from a file that has several: all, or numbers such "
-         "as 1,3", None, "LIST", repeats=True),
-    Flag("ignore", "Files to leave out, as in .gitignore; comma-separated or repeated", None,
-         "PATTERNS", repeats=True),
-    switch("strip-newline", "With --format files, drop the newline at the end of each file"),
-    switch("allow-encrypted", "Publish encrypted files and Git LFS pointers as they are"),
-    switch("allow-links", "Follow links that lead out of the source"),
-    switch("override", "Merge later files over earlier ones, as Helm does"),
-    Flag("schema", "A JSON Schema that the whole source must match", None, "FILE"),
-    number("max-record-bytes", f"Maximum size of a key plus its value  [{REQUEST_BYTES_DEFAULT}]",
-           REQUEST_BYTES_DEFAULT, 1, REQUEST_BYTES_CEILING),
-)
-_SOURCE_FLAGS = (
-    switch("prune", "Delete the keys that the source lacks, unless they are leased or excluded"),
-    switch("skip-existing", "Keep the value of each key that exists"),
-    *_FILE_FLAGS,
-    choice("on-error", "What to do with an invalid record: fail or skip  [fail]", ("fail", "skip")),
-    Flag("source-endpoints", "Read from this store instead of files", None, "URLS", repeats=True),
-    Flag("source-prefix", "Where the keys are in that store  [--prefix]", None, "PREFIX",
-         parse=os.fsencode),
-    when("source-at", "The revision or time to read in that store  [now]"),
-    Flag("source-user", "User for that store", "", "NAME[:PASSWORD]"),
-    Flag("source-cacert", "CA certificates for verifying that store", "", "FILE"),
-    Flag("source-cert", "Client certificate for that store", "", "FILE"),
-    Flag("source-key", "Private key for --source-cert", "", "FILE"),
-)
-_SHOW_VALUES = switch("show-values", "Show old and new values; they may be secret")
-_SAFEGUARD_FLAGS = (
-    Flag("max-deletes", "The most keys to delete: a number, or a share such as 25%  [for a prune: "
-         "a fifth, or up to 10 if half of the keys stay]", None, "LIMIT", parse=_parse_max_deletes),
-    switch("allow-empty", "Let a source without any key prune the whole prefix"),
-    switch("no-atomic", "Write in several revisions, which allows changes of any size"),
-)
-_WRITE_FLAGS = (
-    MESSAGE,
-    *_SAFEGUARD_FLAGS,
-    switch("dry-run", "Print the diff and check the safeguards, but write nothing"),
-    _SHOW_VALUES,
-    number("max-rate", "With --no-atomic, the maximum changes per second", None, 1),
-)
-
-
-@command("[PATH|-]...", _PREFIX, *_FILE_FLAGS)
+@command("[PATH|-]...", PREFIX, *FILE_FLAGS)
 def validate(args: Args) -> None:
     """Checks files as `kvnode import` would, without a server.
 
@@ -156,7 +93,7 @@ def validate(args: Args) -> None:
 
 
 @client_command(
-    "[PATH|-]...", *_TARGET_FLAGS, *_SOURCE_FLAGS, *_SAFEGUARD_FLAGS, _SHOW_VALUES,
+    "[PATH|-]...", *TARGET_FLAGS, *SOURCE_FLAGS, *SAFEGUARD_FLAGS, SHOW_VALUES,
     when("at", f"Compare with the prefix as it was at {_A_WHEN}"), *ARCHIVE_FLAGS,
     Flag("save", "Save a plan for `kvnode import --plan`; it holds the values", None, "FILE"),
 )
@@ -206,7 +143,7 @@ def diff(args: Args) -> int:
 
 
 @client_command(
-    "[PATH|-]...", *_TARGET_FLAGS, *_SOURCE_FLAGS, *_WRITE_FLAGS, _REJECTS,
+    "[PATH|-]...", *TARGET_FLAGS, *SOURCE_FLAGS, *WRITE_FLAGS, REJECTS,
     Flag("plan", "Publish exactly this plan from `kvnode diff --save`", None, "FILE"),
 )
 def import_command(args: Args) -> int:
@@ -244,7 +181,7 @@ def import_command(args: Args) -> int:
 
 
 @client_command(
-    "REVISION|FIRST-LAST...", *_TARGET_FLAGS, *_WRITE_FLAGS, *ARCHIVE_FLAGS,
+    "REVISION|FIRST-LAST...", *TARGET_FLAGS, *WRITE_FLAGS, *ARCHIVE_FLAGS,
     Flag("digest", "Refuse any other cluster or change; a printed undo has it", None, "HEX"),
 )
 def revert(args: Args) -> None:
@@ -271,7 +208,7 @@ def revert(args: Args) -> None:
 
 
 @client_command(
-    "", when("at", f"Return to {_A_WHEN}"), *_TARGET_FLAGS, *_WRITE_FLAGS, *ARCHIVE_FLAGS
+    "", when("at", f"Return to {_A_WHEN}"), *TARGET_FLAGS, *WRITE_FLAGS, *ARCHIVE_FLAGS
 )
 def rollback(args: Args) -> None:
     """Returns a prefix to an earlier revision or time, by writing a new revision.
@@ -304,11 +241,13 @@ def rollback(args: Args) -> None:
 
 
 @client_command(
-    "[KEY]", *_TARGET_FLAGS, number("limit", "List only the newest revisions", 0, 0),
+    "[KEY]", *TARGET_FLAGS,
+    number("limit", "List only so many of the newest revisions; 0 lists all  "
+           f"[{_HISTORY_ON_TERMINAL} on a terminal; all for a pipe or -w json]", None, 0),
     Flag("author", "List only the revisions of this user, certificate or address", None, "NAME"),
     when("since", f"Begin with {_A_WHEN}", begins=True),
     when("until", "End with this revision or time"),
-    _SHOW_VALUES, *ARCHIVE_FLAGS,
+    SHOW_VALUES, *ARCHIVE_FLAGS,
 )
 def history(args: Args) -> None:
     """Lists who changed which keys, when and why. The newest change comes first.
@@ -330,15 +269,21 @@ def history(args: Args) -> None:
 
     key = "".join(positional(args, 0, "history takes one key", "use --prefix for more", optional=1))
     with _reading(args) as (store, display):
+        limit = args.limit
+        if limit is None and sys.stdout.isatty() and output(args).name == "simple":
+            limit = _HISTORY_ON_TERMINAL
         found = pipeline.history(
             store, prefix=args.prefix, key=os.fsencode(key), exclude=_patterns(args),
-            limit=args.limit or None, since=args.since, until=args.until, author=args.author,
+            limit=limit or None, since=args.since, until=args.until, author=args.author,
             progress=display.progress)
         filtered = args.since or args.until or args.author is not None
         nothing = "matches the filters" if filtered else "was found"
         values = pipeline.history_values(store, found) if args.show_values else None
         display.history(found, values, f"no revision {nothing}{_scope_hint(key, args.prefix)}")
-    if args.since and found.compacted and not 0 < args.limit == len(found.revisions):
+    reached_limit = bool(limit) and len(found.revisions) == limit
+    if reached_limit and args.limit is None:
+        report(f"Note: on a terminal the list stops after {limit} revisions; --limit 0 lists all")
+    if args.since and found.compacted and not reached_limit:
         raise Fault("the list is incomplete, because the period begins before the oldest history",
                     hint=f"--since {found.compacted} lists all that is left")
     if args.since and any(gap.is_hole for gap in found.gaps):
@@ -346,7 +291,7 @@ def history(args: Args) -> None:
                     hint="`kvnode backup list` shows the periods without one")
 
 
-@client_command("[KEY]", *_TARGET_FLAGS, when("at", f"Read at {_A_WHEN}"))
+@client_command("[KEY]", *TARGET_FLAGS, when("at", f"Read at {_A_WHEN}"))
 def blame(args: Args) -> None:
     """Lists each key with the revision, time, author and message of its last change.
 
@@ -370,12 +315,12 @@ def blame(args: Args) -> None:
 
 
 @client_command(
-    "", *_TARGET_FLAGS,
+    "", *TARGET_FLAGS,
     Flag("format", "jsonl, yaml, json, env, properties or files  [by extension, or jsonl]", None,
          "WORD"),
     Flag("allow", "For env, protected variables that keys may set", "", "NAMES", repeats=True),
     Flag("output o", "File to write, or a new folder for --format files  [-]", "-", "PATH"),
-    _LISTS,
+    LISTS,
     when("at", f"Export the keys as they were at {_A_WHEN}"),
     *ARCHIVE_FLAGS,
 )
@@ -404,7 +349,7 @@ def export(args: Args) -> None:
 
 
 @client_command(
-    "", _PREFIX,
+    "", PREFIX,
     Flag("snapshot", "Read this snapshot instead of a running store", None, "FILE"),
     number("depth", "List folders down to so many levels below the prefix  [2]", 2, 0),
     number("limit", "List only so many of the largest folders (0 = all)  [20]", 20, 0),
@@ -548,7 +493,7 @@ def _plan_import(
 def _load_plan(args: Args, client: Client, display: Display) -> Plan:
     from kvnode.pipeline import load_plan
 
-    if given := args.positional or _given(args, [_PREFIX, _EXCLUDE, _REJECTS, *_SOURCE_FLAGS]):
+    if given := args.positional or _given(args, [PREFIX, EXCLUDE, REJECTS, *SOURCE_FLAGS]):
         raise Fault(f"{given[0]} can't be used with --plan", EXIT_ARGS,
                     "a plan has its own source and prefix; give them to `kvnode diff --save FILE`")
     plan = load_plan(client, args.plan, progress=display.progress)
@@ -561,7 +506,7 @@ def _given(args: Args, flags: Iterable[Flag]) -> list[str]:
 
 
 def _given_source_flags(args: Args) -> list[str]:
-    return _given(args, (flag for flag in _SOURCE_FLAGS if flag.name.startswith("source_")))
+    return _given(args, (flag for flag in SOURCE_FLAGS if flag.name.startswith("source_")))
 
 
 def _files(args: Args) -> Files:
@@ -573,7 +518,7 @@ def _files(args: Args) -> Files:
         *args.positional or ["-"], format=args.format, strip_newline=args.strip_newline,
         allow_encrypted=args.allow_encrypted, allow_links=args.allow_links, lists=args.lists,
         json_depth=args.json_depth, file_names=False if args.no_file_names else None,
-        empty_map=args.empty_map, documents=_parse_documents(args.documents),
+        empty_map=args.empty_map, documents=parse_documents(args.documents),
         ignore=args.ignore.split(",") if args.ignore else ())
 
 

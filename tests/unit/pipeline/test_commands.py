@@ -213,6 +213,24 @@ def test_a_terminal_gets_colour_and_a_bar(
     assert "\x1b[32m+ a\x1b[0m\n" in printed and "comparing" in printed
 
 
+@on_one_store
+def test_only_a_terminal_gets_a_shortened_history(
+    store: StoreUnderTest, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    store.put({f"/many/{number}": "1" for number in range(22)})
+
+    def count_and_note(flags: str = "") -> tuple[int, bool]:
+        printed = store.run(f"history --prefix /many/ --no-progress {flags}")
+        return printed.count("/many/"), "--limit 0 lists all" in printed
+
+    assert count_and_note() == (22, False)
+    monkeypatch.setattr(type(sys.stdout), "isatty", lambda _: True)
+    assert count_and_note() == (20, True)
+    assert count_and_note("--limit 21") == (21, False)
+    assert count_and_note("--limit 0") == count_and_note("-w json") == (22, False)
+    assert count_and_note(f"--since {store.revision}") == (1, False)
+
+
 def test_history_rollback_and_compaction(store: StoreUnderTest) -> None:
     store.put({"/other": "1"})
     start = store.revision
