@@ -71,7 +71,7 @@ def _address(text: str) -> tuple[str, int]:
 @client_command(
     "[list|verify|restore|prune]",
     _PLACE,
-    switch("follow", "Keep running and also store every change, so that any second restores"),
+    switch("follow", "Keep running and also store every change, so you can restore any second"),
     seconds("every", "With --follow, take a new snapshot this often  [24h]", 0),
     Flag("keep", "With --follow, keep this much of the past, such as 30d  [all]", 0, "DURATION",
          parse=_period_to_keep),
@@ -205,10 +205,15 @@ def list_backups(args: Args) -> None:
 def _backup_row(backup: Backup, expired: bool) -> _Row:
     row = {"type": "backup", **vars(backup), "encrypted": backup.encrypted, "expired": expired}
     del row["parts"], row["users"], row["time_ms"], row["latest_ms"], row["format"]
-    return row, (f"{backup.name}  revisions {backup.compacted} to {backup.revision}, "
-                 f"{human_bytes(backup.bytes)}, cluster {backup.cluster}"
-                 f"{', encrypted' * backup.encrypted}{', expired' * expired}" if backup.cluster
-                 else f"{backup.name}  damaged")
+    if not backup.cluster:
+        return row, f"{backup.name}  damaged"
+    line = (f"{backup.name}  revisions {backup.compacted} to {backup.revision}, "
+            f"{human_bytes(backup.bytes)}, cluster {backup.cluster}")
+    if backup.encrypted:
+        line += ", encrypted"
+    if expired:
+        line += ", expired"
+    return row, line
 
 
 def _period_rows(periods: list[Period]) -> Iterator[_Row]:
@@ -220,19 +225,20 @@ def _period_rows(periods: list[Period]) -> Iterator[_Row]:
         return row, f"{kind:6}  {start} to {end}  {text}"
 
     covered_ms = 0
-    eras = [(era, one) for one in periods for era in one.eras]
-    for era, one in sorted(eras, key=lambda pair: pair[0].start_ms):
+    eras = [(era, period) for period in periods for era in period.eras]
+    for era, period in sorted(eras, key=lambda pair: pair[0].start_ms):
         if 0 < covered_ms < era.start_ms:
             yield span("gap", covered_ms, era.start_ms, "can't be restored")
         covered_ms = max(covered_ms, era.end_ms)
-        first, last = one.first if era is one.eras[0] else era.files[0].first, era.files[-1].last
-        damage = f"; damaged: {missing_files(one)}" if one.resumes else ""
+        first = period.first if era is period.eras[0] else era.files[0].first
+        last = era.files[-1].last
+        damage = f"; damaged: {missing_files(period)}" if period.resumes else ""
         yield span("period", era.start_ms, era.end_ms,
-                   f"revisions {first} to {last}, timeline {one.timeline}{damage}",
-                   timeline=one.timeline, cluster=one.cluster, first=first, last=last,
+                   f"revisions {first} to {last}, timeline {period.timeline}{damage}",
+                   timeline=period.timeline, cluster=period.cluster, first=first, last=last,
                    damaged=bool(damage))
-    for one in periods:
-        for start_ms, end_ms in one.twice:
+    for period in periods:
+        for start_ms, end_ms in period.twice:
             yield span("twice", start_ms, end_ms, "can be restored only by revision")
 
 
@@ -267,8 +273,10 @@ def verify(args: Args) -> int:
     backups = [one for one in listed if not {one.name, one.timeline} & expired]
     timelines = load_timelines(archive, listed, expired)
     if names := args.positional:
-        for name in set(names) - {it for one in backups for it in (one.name, one.timeline) if it}:
-            raise Fault(f"there is no backup {name}", hint="`kvnode backup list` shows the names")
+        known = {one.name for one in backups} | {one.timeline for one in backups if one.timeline}
+        if unknown := [name for name in names if name not in known]:
+            raise Fault(f"there is no backup {unknown[0]}",
+                        hint="`kvnode backup list` shows the names")
         backups = [one for one in backups if one.name in names or one.timeline in names]
         timelines = [one for one in timelines if one.name in names]
     elif not backups:

@@ -62,7 +62,9 @@ def open_archive(args: Args) -> Archive:
     from kvnode.backup.storage import open_storage
 
     recipients = getattr(args, ENCRYPT_TO.name, "")
-    identities = hasattr(args, IDENTITY.name) and (args.identity or os.getenv("KVNODE_IDENTITY"))
+    identities = ""
+    if hasattr(args, IDENTITY.name):
+        identities = args.identity or os.getenv("KVNODE_IDENTITY", "")
     try:
         keys = AgeKeys(recipients.split(",") if recipients else (),
                        identities.split(",") if identities else ())

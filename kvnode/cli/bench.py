@@ -236,7 +236,9 @@ def _targets(args: Args) -> list[Target]:
     urls: list[str] = []
     for word in filter(None, args.target.split(",")):
         name, equals, url = word.rpartition("=")
-        if not url or name in named or not (name or (urls and not equals)):
+        continues_target = bool(urls) and not equals        # the URL2 in NAME=URL1,URL2
+        starts_target = bool(name) and name not in named
+        if not url or not (starts_target or continues_target):
             raise Fault(f'invalid --target "{word}": write NAME=URL, with a new NAME for each',
                         EXIT_ARGS)
         if name:
@@ -252,10 +254,13 @@ def _target(args: Args, name: str = "", where: str = "") -> Target:
         args = Args(**vars(args) | {"context": where[1:]} | session.read_context(where[1:]))
         where = ""
     urls = session.urls(args, where)
+    if not name and urls:
+        address = urls[0].partition("://")[2]
+        name = address.rpartition("@")[2]       # without a login
     return Target(
-        name or "".join(urls[:1]).partition("://")[2].rpartition("@")[2], urls,
-        session.command_timeout(args, TIMEOUT_SECONDS), session.credentials_for(args, urls),
-        *session.login(args), session.flag(args, "auth_jwt_token", ""))
+        name, urls, session.command_timeout(args, TIMEOUT_SECONDS),
+        session.credentials_for(args, urls), *session.login(args),
+        session.flag(args, "auth_jwt_token", ""))
 
 
 def _measure(

@@ -148,9 +148,11 @@ def _paced_keys(prefix: str, rate: int) -> Iterator[bytes | None]:
     """Yields `rate` keys per second, and None whenever the next key is not due yet."""
     started, count = time.monotonic(), 0
     while (elapsed := time.monotonic() - started) < PERF_SECONDS:
-        due = count < elapsed * rate
-        count += due
-        yield prefix.encode() + os.urandom(128) if due else None
+        if count < elapsed * rate:
+            count += 1
+            yield prefix.encode() + os.urandom(128)
+        else:
+            yield None
 
 
 async def _write(

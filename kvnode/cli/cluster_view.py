@@ -35,8 +35,10 @@ def row_lines(out: Output, head: Sequence[str], rows: Iterable[Iterable[object]]
 
 def human_bytes(size: int) -> str:
     """Formats 20480 as 20 kB. Units are powers of 1000, and numbers below 10 get one decimal."""
-    unit = min((len(str(size)) - 1) // 3, 6) if size > 0 else 0
-    if not unit:
+    if size < 1000:
         return f"{size} B"
-    number = int(size / 1000**unit * 10 + 0.5) / 10
-    return f"{number:.{1 if number < 10 else 0}f} {'kMGTPE'[unit - 1]}B"
+    units = ("B", "kB", "MB", "GB", "TB", "PB", "EB")
+    power = min((len(str(size)) - 1) // 3, len(units) - 1)
+    number = int(size / 1000**power * 10 + 0.5) / 10      # rounds a half up, unlike `round`
+    decimals = 1 if number < 10 else 0
+    return f"{number:.{decimals}f} {units[power]}"

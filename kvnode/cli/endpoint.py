@@ -26,24 +26,27 @@ Columns = dict[str, Callable[[Any], object]]
 """Maps each heading to a function that reads its cell from a response."""
 
 _STATUS_COLUMNS: Columns = {
-    "ID": lambda s: f"{s.header.member_id:x}",
-    "version": lambda s: s.version,
-    "storage version": lambda s: s.storage_version,
-    "db size": lambda s: human_bytes(s.db_size),
-    "in use": lambda s: human_bytes(s.db_size_in_use),
-    "percentage not in use": lambda s: (
-        f"{100 - s.db_size_in_use * 100 // s.db_size if s.db_size else 0}%"),
-    "quota": lambda s: human_bytes(s.db_size_quota),
-    "is leader": lambda s: s.leader == s.header.member_id,
-    "is learner": lambda s: s.is_learner,
-    "raft term": lambda s: s.raft_term,
-    "raft index": lambda s: s.raft_index,
-    "raft applied index": lambda s: s.raft_applied_index,
-    "errors": lambda s: ", ".join(s.errors),
-    "downgrade target version": lambda s: getattr(s.downgrade_info, "target_version", ""),
-    "downgrade enabled": lambda s: getattr(s.downgrade_info, "enabled", False),
+    "ID": lambda status: f"{status.header.member_id:x}",
+    "version": lambda status: status.version,
+    "storage version": lambda status: status.storage_version,
+    "db size": lambda status: human_bytes(status.db_size),
+    "in use": lambda status: human_bytes(status.db_size_in_use),
+    "percentage not in use": lambda status: (
+        f"{100 - status.db_size_in_use * 100 // status.db_size if status.db_size else 0}%"),
+    "quota": lambda status: human_bytes(status.db_size_quota),
+    "is leader": lambda status: status.leader == status.header.member_id,
+    "is learner": lambda status: status.is_learner,
+    "raft term": lambda status: status.raft_term,
+    "raft index": lambda status: status.raft_index,
+    "raft applied index": lambda status: status.raft_applied_index,
+    "errors": lambda status: ", ".join(status.errors),
+    "downgrade target version": lambda status: getattr(status.downgrade_info, "target_version", ""),
+    "downgrade enabled": lambda status: getattr(status.downgrade_info, "enabled", False),
 }
-_HASH_COLUMNS: Columns = {"hash": lambda h: h.hash, "hash revision": lambda h: h.hash_revision}
+_HASH_COLUMNS: Columns = {
+    "hash": lambda result: result.hash,
+    "hash revision": lambda result: result.hash_revision,
+}
 
 
 def _role(status: StatusResult) -> str:
@@ -65,7 +68,7 @@ def _history(status: StatusResult) -> str:
 _OVERVIEW_COLUMNS: Columns = {
     "ID": _STATUS_COLUMNS["ID"],
     "role": _role,
-    "revision": lambda s: s.header.revision,
+    "revision": lambda status: status.header.revision,
     "history": _history,
     **{name: _STATUS_COLUMNS[name] for name in ("db size", "in use", "quota", "errors")},
 }
@@ -169,7 +172,9 @@ def hashkv(args: Args) -> None:
     # Compare the members; at the same revision, their hashes must be equal
     kvnode endpoint hashkv --cluster -w table
     """
-    if error := _show_each(args, "hash", "HashKV", lambda c: c.hash_kv(args.rev), _HASH_COLUMNS):
+    error = _show_each(
+        args, "hash", "HashKV", lambda client: client.hash_kv(args.rev), _HASH_COLUMNS)
+    if error:
         raise Fault(error)
 
 

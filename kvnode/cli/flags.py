@@ -143,7 +143,7 @@ def when(names: str, help: str, begins: bool = False, default: int | None = 0) -
     """
     def parse(text: str) -> object:
         value = parse_when(text)
-        if not (begins or isinstance(value, int)) and text == format_time(value):
+        if not begins and not isinstance(value, int) and text == format_time(value):
             report(f"Note: {text} is the start of that second, so it is before the changes that "
                    "`kvnode history` lists with this time", "to include one, give its revision")
         return value

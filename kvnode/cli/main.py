@@ -196,10 +196,12 @@ def _command_at(
     while at < len(words) and words[at].startswith("-"):
         word = words[at]
         flag = known.get(word)
-        attached = word.partition("=")[0] in known or word.removeprefix("-w") in known["-w"].choices
-        if known_only and flag is None and not attached:
+        has_attached_value = (word.partition("=")[0] in known                       # --user=ann
+                              or word.removeprefix("-w") in known["-w"].choices)    # -wjson
+        if known_only and flag is None and not has_attached_value:
             return None
-        at += 2 if flag is not None and flag.metavar else 1
+        takes_next_word = flag is not None and flag.metavar
+        at += 2 if takes_next_word else 1
     return at if at < len(words) else None
 
 

@@ -35,8 +35,9 @@ def list_command(args: Args) -> None:
     serializable = is_serializable(args.consistency)
     with connect(args) as client:
         response = client.member_list(serializable=serializable)
-    rows = [(f"{m.id:x}", "started" if m.name else "unstarted", m.name, ",".join(m.peer_urls),
-             ",".join(m.client_urls), m.is_learner) for m in response.members]
+    rows = [(f"{member.id:x}", "started" if member.name else "unstarted", member.name,
+             ",".join(member.peer_urls), ",".join(member.client_urls), member.is_learner)
+            for member in response.members]
     out.show(response, lambda _: row_lines(out, _HEAD, rows))
 
 

@@ -55,7 +55,8 @@ def make_mirror(args: Args) -> None:
     (destination,) = positional(args, 1, "make-mirror takes one destination argument")
     refuse_both(args, "dest-prefix", "no-dest-prefix")
     # Each --dest-NAME flag replaces --NAME for the destination.
-    dest = {name[5:]: value for name, value in vars(args).items() if name.startswith("dest_")}
+    dest = {name.removeprefix("dest_"): value for name, value in vars(args).items()
+            if name.startswith("dest_")}
     dest.update(endpoints=destination, discovery_srv="", auth_jwt_token="")
     if not destination.startswith("tcp://"):    # otherwise both sides use the same CURVE keys
         dest.update(curve_key="", curve_server_key="")

@@ -6,7 +6,7 @@ import os
 import sys
 from collections.abc import Iterable
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from kvnode import __version__
 from kvnode.base.errors import ConfigError
@@ -15,6 +15,9 @@ from kvnode.cli.fault import EXIT_ARGS, EXIT_FEATURE, Fault
 from kvnode.cli.flags import HELP_FLAGS, Args, Command, Flag, command, number, positional, switch
 from kvnode.cli.printing import report, write_line
 from kvnode.cli.session import client_command
+
+if TYPE_CHECKING:
+    from kvnode.base.config_loading import Loaded
 
 
 class NodeCommand(Command):
@@ -116,7 +119,7 @@ def _split(arguments: list[str]) -> tuple[bool, bool, list[str]]:
     return origin, as_json, rest
 
 
-def _load(arguments: list[str]) -> Any:
+def _load(arguments: list[str]) -> Loaded:
     from kvnode.base.cgroup import memory_limit_bytes
     from kvnode.base.config_loading import load_config
 

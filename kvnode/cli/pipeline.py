@@ -89,7 +89,8 @@ def validate(args: Args) -> None:
                                   override=args.override, max_record_bytes=args.max_record_bytes)
     for warning in found.warnings:
         report(f"Warning: {warning}")
-    write_line(f"valid; {found.keys:,} key{'s' * (found.keys != 1)}")
+    noun = "key" if found.keys == 1 else "keys"
+    write_line(f"valid; {found.keys:,} {noun}")
 
 
 @client_command(
@@ -306,7 +307,8 @@ def blame(args: Args) -> None:
     from kvnode import pipeline
 
     key = "".join(positional(args, 0, "blame takes one key", "use --prefix for more", optional=1))
-    args.no_progress |= sys.stdout.isatty()     # a bar would mix with the data
+    if sys.stdout.isatty():
+        args.progress = False       # a bar would mix with the data
     with _session(args) as (client, display):
         display.blame(pipeline.blame(
             client, prefix=args.prefix, key=os.fsencode(key), exclude=_patterns(args),
@@ -372,7 +374,7 @@ def du(args: Args) -> None:
 
     options = {"prefix": args.prefix, "depth": args.depth,
                "limit": args.limit or None, "top": args.top}
-    with _display(args) as display, _without_collections():
+    with _display(args) as display, _without_garbage_collection():
         if args.snapshot is not None:
             found = _snapshot_usage(args.snapshot, display, options)
         else:
@@ -397,7 +399,7 @@ def _snapshot_usage(path: str, display: Display, options: dict[str, Any]) -> Usa
 
 
 @contextmanager
-def _without_collections() -> Iterator[None]:
+def _without_garbage_collection() -> Iterator[None]:
     """Records form no cycles, and searching them for some takes a quarter of the time."""
     gc.disable()
     try:

@@ -258,8 +258,10 @@ def _usage_lines(usage: Usage) -> Iterator[str]:
 
     def row(size: Size, name: str = "") -> str:
         name = name or printable(size.key[:_SHOWN_KEY_BYTES])
+        if len(size.key) > _SHOWN_KEY_BYTES:
+            name += "..."
         return line(f"{size.keys:,}", human_bytes(size.live_bytes), human_bytes(size.history_bytes),
-                    f"{size.writes:,}", name + "..." * (len(size.key) > _SHOWN_KEY_BYTES))
+                    f"{size.writes:,}", name)
 
     yield line("KEYS", "LIVE", "HISTORY", "WRITES", "FOLDER")
     yield row(usage.total, f"{printable(usage.total.key)} (total)".lstrip())

@@ -101,7 +101,8 @@ def _templates_and_files(args: Args) -> tuple[list[str], list[str]]:
     if not files or len(templates) != len(files):
         raise Fault("render takes a template and the file to write, or several such pairs",
                     EXIT_ARGS, "the file - prints the result")
-    if len(set(map(os.path.realpath, files)) - set(map(os.path.realpath, templates))) < len(files):
+    read, written = set(map(os.path.realpath, templates)), set(map(os.path.realpath, files))
+    if len(written) < len(files) or read & written:
         raise Fault("the templates and their results must all be different files", EXIT_ARGS)
     for file in files:
         if file.endswith((".j2", ".jinja", ".jinja2")):     # as after `render *.j2`
@@ -137,7 +138,8 @@ async def _wait_open(feed: Feed) -> None:
             return
         except UnavailableError as error:
             if said != str(error):
-                report(f"waiting for the store: {(said := str(error))}", hint_for(error))
+                said = str(error)
+                report(f"waiting for the store: {said}", hint_for(error))
             await asyncio.sleep(1)
 
 
@@ -181,7 +183,9 @@ def _inherited_variables() -> dict[bytes, bytes]:
     with suppress(OSError):
         original = Path("/proc/self/environ").read_bytes().split(b"\0")
         variables.pop(b"LC_CTYPE", None)
-        variables.update(one.partition(b"=")[::2] for one in original if one[:9] == b"LC_CTYPE=")
+        for assignment in original:
+            if assignment.startswith(b"LC_CTYPE="):
+                variables[b"LC_CTYPE"] = assignment.removeprefix(b"LC_CTYPE=")
     return variables
 
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 import shlex
-from itertools import groupby
+from collections.abc import Iterable
 
 from kvnode.cli.flags import Args
 from kvnode.cli.session import GLOBAL
@@ -18,10 +18,7 @@ def undo_command(args: Args, result: Result) -> str | None:
     """Returns the revert for a result, with the same connection flags but without secrets."""
     if not result.total:
         return None
-    words = ["kvnode", "revert"]
-    for _, run in groupby(enumerate(result.revisions), lambda pair: pair[1] - pair[0]):
-        first, *others = (revision for _, revision in run)      # consecutive revisions
-        words.append(f"{first}-{others[-1]}" if others else str(first))
+    words = ["kvnode", "revert", *_as_ranges(result.revisions)]
     if result.prefix and b"\0" not in result.prefix:    # no argument can hold a NUL
         words += ["--prefix", os.fsdecode(result.prefix)]
     if args.no_atomic:
@@ -32,6 +29,17 @@ def undo_command(args: Args, result: Result) -> str | None:
             shown = value.partition(":")[0] if flag.name == "user" else value
             words.append(f"{flag.spellings[-1]}={shown}")
     return " ".join(map(_quote, words))
+
+
+def _as_ranges(revisions: Iterable[int]) -> list[str]:
+    """Turns 4, 5, 6, 9 into "4-6", "9"."""
+    runs: list[list[int]] = []
+    for revision in revisions:
+        if runs and revision == runs[-1][-1] + 1:
+            runs[-1].append(revision)
+        else:
+            runs.append([revision])
+    return [f"{run[0]}-{run[-1]}" if len(run) > 1 else str(run[0]) for run in runs]
 
 
 def _quote(word: str) -> str:

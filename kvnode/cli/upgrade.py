@@ -32,8 +32,8 @@ def status(args: Args) -> None:
     body = message(not is_serializable(args.consistency))
     with connect(args) as client:
         response = _call(client, Kind.UPGRADE_STATUS, body)
-    rows = [(f"{m.id:x}", m.name, m.version or "unstarted", m.newest_format or "",
-             response.format_in_force) for m in response.members]
+    rows = [(f"{member.id:x}", member.name, member.version or "unstarted",
+             member.newest_format or "", response.format_in_force) for member in response.members]
     out.show(response, lambda _: row_lines(out, _HEAD, rows))
 
 

@@ -9,6 +9,7 @@ from __future__ import annotations
 import os
 import subprocess
 import sys
+from collections.abc import Iterator
 from functools import partial
 
 from kvnode.base.errors import RequestError, StoreReplacedError
@@ -30,7 +31,7 @@ FLAGS = (
     switch("prev-kv", "Also print the previous key-value pair"),
     switch("progress-notify", "Print the server's progress notifications"),
 )
-_COUNT = "bad number of arguments"
+_WRONG_COUNT = "bad number of arguments"
 
 
 @client_command(
@@ -67,17 +68,17 @@ def _parts(args: Args) -> tuple[tuple[bytes, bytes], list[str]]:
     words = args.positional if args.dash is None else args.positional[: args.dash]
     command = [] if args.dash is None else args.positional[args.dash :]
     if args.dash is not None and not command:
-        raise Fault(f"{_COUNT} (found separator --, but no commands)", EXIT_ARGS)
+        raise Fault(f"{_WRONG_COUNT} (found separator --, but no commands)", EXIT_ARGS)
     key, end = (os.environ.get(f"ETCDCTL_WATCH_{name}", "") for name in ("KEY", "RANGE_END"))
     if end and not key:
         raise Fault(f'ETCDCTL_WATCH_KEY is empty but got ETCDCTL_WATCH_RANGE_END="{end}"',
                     EXIT_ARGS)
     if key and words:
-        raise Fault(f"{_COUNT} (found conflicting environment key)", EXIT_ARGS)
+        raise Fault(f"{_WRONG_COUNT} (found conflicting environment key)", EXIT_ARGS)
     if key:
         words = [key, end] if end else [key]
     if not 1 <= len(words) <= 2:
-        raise Fault(_COUNT, EXIT_ARGS, "kvnode watch KEY, or kvnode watch --prefix PREFIX")
+        raise Fault(_WRONG_COUNT, EXIT_ARGS, "kvnode watch KEY, or kvnode watch --prefix PREFIX")
     if len(words) == 2 and args.prefix:
         raise Fault("`range_end` and `--prefix` are mutually exclusive", EXIT_ARGS)
     first, *rest = map(os.fsencode, words)
@@ -135,8 +136,7 @@ async def _print(watch: _Printed, out: Output, words: list[str]) -> None:
             response = WatchResult(
                 header=watch.header, watch_id=0, created=False, canceled=False, compact_revision=0,
                 cancel_reason="", fragment=False, events=events)
-            out.show(response, lambda response: [
-                line for e in response.events for line in (e.type, *out.pairs([e.prev_kv, e.kv]))])
+            out.show(response, partial(_event_lines, out))
             sys.stdout.flush()
             for event in events if words else ():
                 _execute(words, {
@@ -147,6 +147,12 @@ async def _print(watch: _Printed, out: Output, words: list[str]) -> None:
                 })
     except (RequestError, StoreReplacedError) as error:
         report(f"watch was canceled ({error})")
+
+
+def _event_lines(out: Output, response: WatchResult) -> Iterator[str | bytes]:
+    for event in response.events:
+        yield event.type
+        yield from out.pairs([event.prev_kv, event.kv])
 
 
 def _execute(words: list[str], environment: dict[str, str]) -> None:

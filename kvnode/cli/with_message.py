@@ -96,7 +96,7 @@ def delete(
                     f"{PUBLISH_BYTES_MAX // MIB} MiB can share a message", hint=_WITHOUT)
     header = found.header
     if found.kvs:
-        unleased = sum(not stored.lease for stored in found.kvs)
+        unleased = len([stored for stored in found.kvs if not stored.lease])
         header = client.publish(
             {}, [stored.key for stored in found.kvs], compared_at=found.revision, message=message,
             guards=[RangeGuard(key, range_end, unleased)] if range_end else []).header
