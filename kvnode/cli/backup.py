@@ -93,9 +93,9 @@ def take(args: Args) -> None:
 
     With --encrypt-to, the job needs no private key, and verifies the checksums of what it stored.
 
-    TMPDIR [/var/tmp] needs space for the cluster's data. If it is read-only, the backup's folder is
-    used, or /tmp, or memory. After an interruption, the next backup skips the parts that are
-    already stored. The exit status is 0 if the backup is verified.
+    It needs space for the cluster's data in TMPDIR, by default /var/tmp. If that is read-only, it
+    uses the backup's folder, or /tmp, or memory. After an interruption, the next backup skips the
+    parts that are already stored. The exit status is 0 if the backup is verified.
     """
     positional(args, 0, "backup expects list, verify, restore, prune, or only flags",
                "`kvnode backup --archive PLACE` takes a backup")

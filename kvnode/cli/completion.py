@@ -78,3 +78,4 @@ def options(args: Args) -> None:
     etcdctl's ETCDCTL_COMMAND_TIMEOUT.
     """
     write_line(describe(GLOBAL))
+    write_line("\nEach also has a variable, such as KVNODE_ENDPOINTS or ETCDCTL_ENDPOINTS.")

@@ -102,8 +102,8 @@ def command_help(name: str) -> str:
 
 def _examples(examples: list[str]) -> str:
     # A here-document is not indented, because a pasted END must start its line.
-    shown = [text if "<<" in text else textwrap.indent(text, "  ") for text in examples]
-    return "Examples:\n" + "\n\n".join(shown)
+    text = "\n\n".join(examples)
+    return "Examples:\n" + textwrap.indent(text, "" if "<<" in text else "  ")
 
 
 def _subcommands(group: str) -> str:

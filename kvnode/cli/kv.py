@@ -24,7 +24,8 @@ _PHYSICAL_SECONDS = 300.0
 _TOO_MANY = "too many arguments, only accept one argument when `--prefix` or `--from-key` is set"
 _PUT_USAGE = "put command needs 1 argument and input from stdin or 2 arguments"
 _STREAMED = frozenset({"key", "range_end", "limit", "revision", "serializable", "keys_only"})
-CONSISTENCY = Flag("consistency", "Linearizable (l) or serializable (s)  [l]", "l", "WORD", [*"ls"])
+CONSISTENCY = Flag("consistency", "l (linearizable) asks a quorum, and is never out of date; s "
+                   "(serializable) reads only this member's copy  [l]", "l", "WORD", ("l", "s"))
 
 
 # --- get ------------------------------------------------------------------------------------------
@@ -37,15 +38,15 @@ CONSISTENCY = Flag("consistency", "Linearizable (l) or serializable (s)  [l]", "
     switch("from-key", "Get keys greater than or equal to the given key"),
     switch("keys-only", "Get only the keys"),
     number("limit", "Maximum number of results"),
-    number("max-create-rev", "Maximum create revision"),
-    number("max-mod-rev", "Maximum modification revision"),
-    number("min-create-rev", "Minimum create revision"),
-    number("min-mod-rev", "Minimum modification revision"),
+    number("max-create-rev", "Only keys that were created at or before this revision"),
+    number("max-mod-rev", "Only keys that were last changed at or before this revision"),
+    number("min-create-rev", "Only keys that were created at or after this revision"),
+    number("min-mod-rev", "Only keys that were last changed at or after this revision"),
     Flag("order", "Order of results: ASCEND or DESCEND", choices=("ASCEND", "DESCEND")),
-    switch("prefix", "Get keys with matching prefix"),
-    switch("print-value-only", "Only write values (with -w simple)"),
+    switch("prefix", "Get all keys that start with KEY"),
+    switch("print-value-only", "Print only the values (with -w simple)"),
     when("rev at", "Read at a revision, or at a time such as 2027-01-05T12:00Z or 2h (ago)"),
-    Flag("sort-by", "CREATE, KEY, MODIFY, VALUE or VERSION",
+    Flag("sort-by", "Sort by CREATE, KEY, MODIFY, VALUE or VERSION",
          choices=("CREATE", "KEY", "MODIFY", "VALUE", "VERSION")),
     switch("stream", "Read a large range in chunks"),
 )
@@ -144,10 +145,10 @@ def is_serializable(word: str) -> bool:
 
 @client_command(
     "KEY [VALUE]",
-    switch("ignore-lease", "Update the key using its current lease"),
-    switch("ignore-value", "Update the key using its current value"),
-    Flag("lease", "Lease ID (in hexadecimal) to attach to the key", "0"),
-    switch("prev-kv", "Return the previous pair"),
+    switch("ignore-lease", "Keep the lease that the key has"),
+    switch("ignore-value", "Keep the value, and change only the lease"),
+    Flag("lease", "Delete the key when this lease ends; `kvnode lease grant` prints an ID", "0"),
+    switch("prev-kv", "Also print the key with its previous value"),
     with_message.MESSAGE,
 )
 def put(args: Args) -> None:
@@ -212,9 +213,9 @@ def lease_id(text: str, what: str = "bad lease ID arg") -> int:
 @client_command(
     "KEY [RANGE_END]",
     switch("from-key", "Delete keys greater than or equal to the given key"),
-    switch("prefix", "Delete keys with matching prefix"),
-    switch("prev-kv", "Return deleted pairs"),
-    switch("range", "Delete a range without the delay"),
+    switch("prefix", "Delete all keys that start with KEY"),
+    switch("prev-kv", "Also print the deleted keys and values"),
+    switch("range", "With RANGE_END, skip the warning and its wait of 2 seconds"),
     with_message.MESSAGE,
 )
 def delete(args: Args) -> None:

@@ -49,7 +49,7 @@ def revoke(args: Args) -> None:
              f"lease {number:016x} revoked")
 
 
-@client_command("LEASE", switch("keys", "Get keys attached to this lease"))
+@client_command("LEASE", switch("keys", "Also list the keys that expire with this lease"))
 def timetolive(args: Args) -> None:
     """Prints the granted and the remaining time of a lease.
 

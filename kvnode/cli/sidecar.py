@@ -60,9 +60,13 @@ def render(args: Args) -> None:
     kvnode render nginx.conf.j2 /etc/nginx/nginx.conf --prefix /web/ --follow \\
         --check 'nginx -t -c {file}' --reload 'nginx -s reload'
 
-    A template calls key("db/host"), key("port", 80), keys("servers"), folders("sites"), env("ZONE")
-    and hostname(). The FILE - prints the result. Several files get one revision, one check and one
-    reload, in which they are {file1}, {file2} and so on. After a failure, all stay as they were.
+    With `--prefix /web/`, `{{ key("db/host") }}` in a template becomes the value of /web/db/host.
+    `key("port", 80)` has a default. A template can also call `keys("servers")`, `folders("sites")`,
+    `env("ZONE")` and `hostname()`.
+
+    You can give several pairs of a template and a file. They are rendered from the same revision,
+    and share one --check and one --reload, which name them {file1}, {file2} and so on. After a
+    failure, all files stay as they were.
     """
     from kvnode.sidecar.rendering import RenderedFiles, render_text
     from kvnode.sidecar.template import Template

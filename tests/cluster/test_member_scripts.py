@@ -60,7 +60,7 @@ def test_output_of_member_add_starts_a_member(cluster: Cluster, tmp_path: Path) 
     assert f"={waiting}" in printed["ETCD_INITIAL_CLUSTER"].split(","), "expected no name"
 
     joining = Server(
-        CLI if first.name == "kvnode" else [str(find("etcd"))], _is_ready,
+        [*CLI, "serve"] if first.name == "kvnode" else [str(find("etcd"))], _is_ready,
         {"PYTHONPATH": str(ROOT), **printed, "ETCD_DATA_DIR": str(tmp_path / "joining"),
          "ETCD_LISTEN_PEER_URLS": peer, "ETCD_LISTEN_CLIENT_URLS": client,
          "ETCD_ADVERTISE_CLIENT_URLS": client, "ETCD_LOG_FORMAT": "json"},

@@ -26,9 +26,9 @@ CODE = re.compile(r"""
 
 
 def markdown(text: str) -> str:
-    """Marks flags, variables and URLs as code, and links to the guides."""
+    """Marks flags, variables and URLs as code, and links to other pages."""
     text = CODE.sub(lambda found: f"`{found[0].strip('`')}`", text)
-    return re.sub(r"docs/(\S+\.md)", r"[its guide](../../\1)", text)
+    return re.sub(r"docs/(\S+\.md)", r"[\1](../../\1)", text)
 
 
 def flag_table(flags: Iterable[Flag]) -> list[str]:

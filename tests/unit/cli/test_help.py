@@ -4,11 +4,13 @@ from __future__ import annotations
 
 import re
 import shlex
+import sys
 from pathlib import Path
 
 import pytest
 
 from kvnode.base.config_loading import load_config
+from kvnode.cli import main
 from kvnode.cli.catalog import COMMANDS, load_family
 from kvnode.cli.help import read_help
 from kvnode.cli.node import NodeCommand
@@ -21,6 +23,17 @@ def test_the_overview_fits_on_one_screen_with_the_prompt(bare: Run) -> None:
     text = bare("--help").out.decode()
     assert len(text.splitlines()) < 24 and max(map(len, text.splitlines())) <= 80
     assert "kvnode help --all" in text
+
+
+@pytest.mark.parametrize(("called", "meant"), [
+    ("kvnode", "help"), ("etcdctl", "help"), ("etcd", "serve")])
+def test_without_arguments_only_etcd_starts_a_node(
+    called: str, meant: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("sys.argv", [f"/usr/bin/{called}"])
+    monkeypatch.setattr(main, "run", sys.exit)
+    with pytest.raises(SystemExit, match=meant):
+        main.main()
 
 
 def test_each_help_starts_with_examples_and_fits_80_columns(bare: Run) -> None:
