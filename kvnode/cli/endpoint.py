@@ -94,7 +94,7 @@ def overview(args: Args) -> int:
     kvnode status
 
     # Compare all members, and see which one leads
-    kvnode status --cluster -w table
+    kvnode status --cluster
 
     The revision counts the changes of the store. "history" is the oldest point that you can still
     read or roll back to. "db size" is the size of the database, and "in use" is the part that holds

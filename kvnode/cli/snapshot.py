@@ -57,7 +57,7 @@ def save(args: Args) -> None:
     kvnode snapshot save backup.db
 
     # Save that of a stopped member; this needs no quorum and no login
-    kvnode snapshot save --data-dir /var/lib/kvnode backup.db
+    kvnode snapshot save backup.db --data-dir /var/lib/kvnode
 
     For regular backups, use `kvnode backup`. It also compresses, verifies and expires them.
     """
