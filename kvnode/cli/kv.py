@@ -24,7 +24,8 @@ _PHYSICAL_SECONDS = 300.0
 _TOO_MANY = "too many arguments, only accept one argument when `--prefix` or `--from-key` is set"
 _PUT_USAGE = "put command needs 1 argument and input from stdin or 2 arguments"
 _STREAMED = frozenset({"key", "range_end", "limit", "revision", "serializable", "keys_only"})
-CONSISTENCY = Flag("consistency", "Linearizable (l) or serializable (s)  [l]", "l", "WORD", [*"ls"])
+CONSISTENCY = Flag("consistency", "l (linearizable) asks a quorum, and is never out of date; s "
+                   "(serializable) reads only this member's copy  [l]", "l", "WORD", ("l", "s"))
 
 
 # --- get ------------------------------------------------------------------------------------------
@@ -37,25 +38,35 @@ CONSISTENCY = Flag("consistency", "Linearizable (l) or serializable (s)  [l]", "
     switch("from-key", "Get keys greater than or equal to the given key"),
     switch("keys-only", "Get only the keys"),
     number("limit", "Maximum number of results"),
-    number("max-create-rev", "Maximum create revision"),
-    number("max-mod-rev", "Maximum modification revision"),
-    number("min-create-rev", "Minimum create revision"),
-    number("min-mod-rev", "Minimum modification revision"),
+    number("max-create-rev", "Only keys that were created at or before this revision"),
+    number("max-mod-rev", "Only keys that were last changed at or before this revision"),
+    number("min-create-rev", "Only keys that were created at or after this revision"),
+    number("min-mod-rev", "Only keys that were last changed at or after this revision"),
     Flag("order", "Order of results: ASCEND or DESCEND", choices=("ASCEND", "DESCEND")),
-    switch("prefix", "Get keys with matching prefix"),
-    switch("print-value-only", "Only write values (with -w simple)"),
+    switch("prefix", "Get all keys that start with KEY"),
+    switch("print-value-only", "Print only the values (with -w simple)"),
     when("rev at", "Read at a revision, or at a time such as 2027-01-05T12:00Z or 2h (ago)"),
-    Flag("sort-by", "CREATE, KEY, MODIFY, VALUE or VERSION",
+    Flag("sort-by", "Sort by CREATE, KEY, MODIFY, VALUE or VERSION",
          choices=("CREATE", "KEY", "MODIFY", "VALUE", "VERSION")),
     switch("stream", "Read a large range in chunks"),
 )
 def get(args: Args) -> None:
-    """Gets the key or a range of keys.
+    """Reads a key, or a range of keys.
 
+    # Print a key and its value
     kvnode get greeting
-    kvnode get --prefix /registry/ --keys-only --limit 10
-    kvnode get greeting --rev 42 -w json
+
+    # Print only the value, for a script
+    kvnode get greeting --print-value-only
+
+    # List the first ten keys that start with /shop/
+    kvnode get --prefix /shop/ --keys-only --limit 10
+
+    # Read the value of two hours ago
     kvnode get greeting --at 2h
+
+    A missing key prints nothing, and is not an error. With RANGE_END, it reads the keys from KEY up
+    to, but not including, RANGE_END. `--prefix ""` reads all keys.
     """
     options = _range_options(args)
     out = output(args, "table")
@@ -134,18 +145,26 @@ def is_serializable(word: str) -> bool:
 
 @client_command(
     "KEY [VALUE]",
-    switch("ignore-lease", "Update the key using its current lease"),
-    switch("ignore-value", "Update the key using its current value"),
-    Flag("lease", "Lease ID (in hexadecimal) to attach to the key", "0"),
-    switch("prev-kv", "Return the previous pair"),
+    switch("ignore-lease", "Keep the lease that the key has"),
+    switch("ignore-value", "Keep the value, and change only the lease"),
+    Flag("lease", "Delete the key when this lease ends; `kvnode lease grant` prints an ID", "0"),
+    switch("prev-kv", "Also print the key with its previous value"),
     with_message.MESSAGE,
 )
 def put(args: Args) -> None:
-    """Puts the given key into the store. Without VALUE, reads the value from standard input.
+    """Writes a key.
 
+    # Create a key, or replace its value
     kvnode put greeting hello
+
+    # Store a file, and say why
     kvnode put config/app.yaml -m "Raise the pool size" < app.yaml
-    kvnode put -- -key -value            a key or value that starts with -
+
+    # Write a value that starts with a dash
+    kvnode put -- offset -1
+
+    Without VALUE, it reads the value from standard input. For a key that expires, see `kvnode lease
+    grant --help`.
     """
     from_stdin = len(args.positional) == 1 and not args.ignore_value
     options = _put_options(args, sys.stdin.buffer.read() if from_stdin else b"")
@@ -194,17 +213,25 @@ def lease_id(text: str, what: str = "bad lease ID arg") -> int:
 @client_command(
     "KEY [RANGE_END]",
     switch("from-key", "Delete keys greater than or equal to the given key"),
-    switch("prefix", "Delete keys with matching prefix"),
-    switch("prev-kv", "Return deleted pairs"),
-    switch("range", "Delete a range without the delay"),
+    switch("prefix", "Delete all keys that start with KEY"),
+    switch("prev-kv", "Also print the deleted keys and values"),
+    switch("range", "With RANGE_END, skip the warning and its wait of 2 seconds"),
     with_message.MESSAGE,
 )
 def delete(args: Args) -> None:
-    """Removes the specified key or range of keys [key, range_end).
+    """Deletes a key or a range of keys, and prints how many it deleted.
 
-    kvnode del greeting
-    kvnode del --prefix /tmp/ --prev-kv
+    # Delete one key, and say why
+    kvnode del greeting -m "No longer used"
+
+    # Delete all keys that start with /cache/, and print them
+    kvnode del --prefix /cache/ --prev-kv
+
+    # Delete the keys from a up to, but not including, f
     kvnode del a f --range
+
+    End a prefix with a slash: `--prefix /shop` also deletes /shop2/a. After a mistake, `kvnode
+    history` shows the revision, and `kvnode revert` brings the keys back.
     """
     options = _del_options(args)
     body = messages.delete_range_request(**options)
@@ -240,9 +267,14 @@ def _del_options(args: Args) -> dict[str, Any]:
 
 @client_command("REVISION", switch("physical", "Wait until the space is free"))
 def compaction(args: Args) -> None:
-    """Discards all versions that were superseded before REVISION.
+    """Discards the history before a revision, to free space.
 
-    kvnode compaction 1000
+    # Look up the current revision, then drop the history before revision 42
+    kvnode status
+    kvnode compaction 42
+
+    Each change gets a number, its revision, and the store keeps the old values. After a compaction
+    you can't read, watch or roll back to an earlier revision. Current values always stay.
     """
     (text,) = positional(args, 1, "compaction command needs 1 argument", "kvnode compaction REV")
     revision = parse_int64(text, Fault(f'revision "{text}" is not a number'))

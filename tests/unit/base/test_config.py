@@ -79,7 +79,6 @@ def test_snapshot_rate_limits() -> None:
     rows = {name: (shown, origin) for name, shown, origin in loaded.rows()}
     assert rows["snapshot-send-rate-bytes"] == (str(1 << 20), "flag --snapshot-send-rate-bytes")
     assert rows["snapshot-copy-rate-bytes"] == ("0", "variable KVNODE_SNAPSHOT_COPY_RATE_BYTES")
-    assert "--snapshot-send-rate-bytes" in flags_help() and "In bytes/s." in flags_help()
     with pytest.raises(ConfigError, match=r"0 \(no limit\) or at least 64KiB"):
         load("--snapshot-copy-rate-bytes", "4KiB")
 
@@ -365,6 +364,7 @@ def test_older_option_names_take_effect() -> None:
         ("periodic", "0", 0), ("periodic", "1", 3600), ("periodic", "10h", 36000),
         ("periodic", "30m", 1800), ("periodic", "1h30m", 5400), ("revision", "1000", 1000),
         ("revision", "0", 0), ("size", "256MiB", 256 << 20), ("size", "0", 0),
+        ("size", "256Mi", 256 << 20), ("size", "1.5GiB", 1536 << 20), ("size", "0.0001Ki", 1),
     ],
 )  # fmt: skip
 def test_compaction(mode: str, text: str, meaning: float) -> None:
@@ -383,6 +383,12 @@ def test_parse_flags_like_go() -> None:
 )
 def test_durations(text: str, seconds: float) -> None:
     assert parse_duration(text) == pytest.approx(seconds)
+
+
+@pytest.mark.parametrize("text", ["1.5", "1,5Gi", "Mi", "infG", "1.5e9G", "-1.5G", "1i"])
+def test_wrong_sizes(text: str) -> None:
+    with pytest.raises(ValueError, match="such as 64MiB"):
+        parse_size(text)
 
 
 def test_sizes_and_urls() -> None:
@@ -418,9 +424,9 @@ def test_log_format() -> None:
 
 
 def test_help_lists_every_option() -> None:
-    text = flags_help()
-    assert all(f"--{name}" in text for name in OPTIONS)
-    assert max(map(len, text.splitlines())) <= 100
+    texts = {name: text for rows in flags_help().values() for name, _, text in rows}
+    assert texts.keys() == {*OPTIONS, "config-file"}
+    assert "In bytes/s." in texts["snapshot-send-rate-bytes"]
 
 
 TLS = "--listen-client-urls=https://127.0.0.1:2379 --cert-file=c --key-file=k"
