@@ -66,7 +66,7 @@ def lists(options: Options) -> Iterator[Row]:
 
 
 def mix(options: Options) -> Iterator[Row]:
-    """Also writes the report that docs/guides/load-testing.md shows."""
+    """Also writes the report that docs/guides/run-a-load-test.md shows."""
     pair = ordinary_cluster(options)
     operations = {"read": {"kind": "range", "weight": 19, "distribution": "zipfian"},
                   "update": {"kind": "put", "distribution": "zipfian"}}

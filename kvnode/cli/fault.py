@@ -39,7 +39,7 @@ _HINTS = {
     Code.USER_EMPTY: "authentication is on: log in with --user NAME",
     Code.PERMISSION_DENIED: "`kvnode user get NAME --detail` shows what a user may do",
     Code.NOT_UPGRADED: "start the new version on these members, or remove them; then try again. "
-                       "For a migration, see docs/guides/upgrading.md#if-a-migration-fails",
+                       "For a migration, see docs/guides/upgrade.md#if-a-migration-fails",
     Code.NO_LEADER: "try again; `kvnode status` shows which member is the leader",
 }
 

@@ -1,4 +1,4 @@
-"""The `upgrade` commands. docs/guides/upgrading.md says how they are used."""
+"""The `upgrade` commands. docs/guides/upgrade.md says how they are used."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""`kvnode conformance`: tests a binding of the native protocol. See docs/guides/conformance.md.
+"""`kvnode conformance`: tests a binding of the native protocol. See docs/guides/test-a-binding.md.
 
     case --JSON lines--> adapter and binding --ZeroMQ--> proxy --> three members
 

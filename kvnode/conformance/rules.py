@@ -5,7 +5,7 @@ from __future__ import annotations
 from enum import Enum
 
 PROTOCOL_PAGE = "docs/reference/protocol.md"
-KIT_PAGE = "docs/guides/conformance.md"
+KIT_PAGE = "docs/guides/test-a-binding.md"
 
 
 class Rule(Enum):

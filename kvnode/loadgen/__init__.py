@@ -1,4 +1,4 @@
-"""`kvnode bench`: the load generator for kvnode and any etcd. See docs/guides/load-testing.md.
+"""`kvnode bench`: the load generator for kvnode and any etcd. See docs/guides/run-a-load-test.md.
 
 A `workload` says what to send, and a `target` is where it goes. A `measurement` runs one workload
 on one target, with the compiled loop in _core/loadgen. The `runner` lets targets alternate, and

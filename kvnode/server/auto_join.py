@@ -100,7 +100,7 @@ def wait_for_identity(config: Config, layout: Layout) -> Identity:
             except (NotYetError, PeerError) as error:
                 reasons.append(str(error))
         raise NotYetError(
-            f"{'; '.join(reasons)}. If the quorum is lost for good, see docs/guides/deploy.md")
+            f"{'; '.join(reasons)}. If the quorum is lost for good, see docs/guides/deploy-with-helm.md")
 
     return _retry(attempt, "the data directory is empty, and this member waits to join")
 
@@ -143,7 +143,7 @@ def check_may_serve(config: Config, layout: Layout, identity: Identity) -> None:
     if refused.exists():
         raise NotYetError(
             f"{read_checked(refused)}. Delete this member's volume, and it joins again. To keep "
-            "its data instead, see docs/guides/deploy.md#a-forgotten-claim")
+            "its data instead, see docs/guides/recover-on-kubernetes.md#a-forgotten-claim")
     if others:
         raise NotYetError(f"cluster ID mismatch: {others[0].url} serves cluster "
                           f"{others[0].cluster:x}. Stop that member, and delete its volume")

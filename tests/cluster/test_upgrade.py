@@ -88,7 +88,7 @@ def test_one_member_goes_back_until_the_finish(
         replace(OLD, node)
         replace(NEW, node)
 
-        page = (ROOT / "docs/guides/upgrading.md").read_text()
+        page = (ROOT / "docs/guides/upgrade.md").read_text()
         for line in re.findall(r"^ *(?:kubectl exec \S+ -- )?kvnode (.*)", page, re.M):
             done = ask(node, *shlex.split(line.replace("before.db", f"{tmp_path}/before.db")))
             assert done.status == 0, done.err

@@ -1,4 +1,4 @@
-"""Runs the `kvnode backup` examples in docs/guides/snapshots.md against a folder and against S3."""
+"""Runs the `kvnode backup` examples in docs/guides/back-up.md against a folder and against S3."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ from tests.support.etcd import Etcd, find, why_missing
 from tests.support.node import ROOT, Node
 from tests.support.s3 import s3_bucket
 
-PAGE = ROOT / "docs/guides/snapshots.md"
+PAGE = ROOT / "docs/guides/back-up.md"
 
 
 @pytest.fixture(scope="module")
@@ -125,7 +125,7 @@ def test_documented_encryption_works_with_the_real_age_and_zstd(
 ) -> None:
     if not (shutil.which("age") and shutil.which("zstd")):
         pytest.skip("age or zstd is missing: run tools/test_packages.sh")
-    text = (ROOT / "docs/guides/encryption.md").read_text().replace("/var/", f"{tmp_path}/")
+    text = (ROOT / "docs/guides/encrypt-backups.md").read_text().replace("/var/", f"{tmp_path}/")
     script = "".join(re.findall(r"^```sh\n(.*?)^```", text, re.M | re.S))
     path = f"{Path(sys.executable).parent}:{os.environ['PATH']}"
     done = subprocess.run(

@@ -1,4 +1,4 @@
-"""Runs the certificate instructions in docs/guides/security.md, starting from an empty folder."""
+"""Runs the certificate instructions in docs/guides/add-users.md, starting from an empty folder."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ from tests.support.node import ROOT, _is_ready
 from tests.support.process import Server, free_ports, move_ports
 from tests.support.skips import need_programs
 
-PAGE = ROOT / "docs/guides/security.md"
+PAGE = ROOT / "docs/guides/add-users.md"
 PYTHON = shlex.quote(sys.executable)
 
 

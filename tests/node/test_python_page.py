@@ -1,4 +1,4 @@
-"""Runs the Python examples in docs/guides/python.md and the README against etcd and kvnode.
+"""Runs the Python examples in docs/guides/use-python.md and the README against etcd and kvnode.
 
 The examples run in order and must print the documented output.
 """
@@ -23,7 +23,7 @@ def test_examples_print_the_documented_output(
 ) -> None:
     if server is Etcd and find("etcd") is None:
         pytest.skip(why_missing())
-    examples = EXAMPLE.findall((ROOT / "docs/guides/python.md").read_text())
+    examples = EXAMPLE.findall((ROOT / "docs/guides/use-python.md").read_text())
     assert len(examples) > 12
     examples += [one for one in EXAMPLE.findall((ROOT / "README.md").read_text())
                  if "http://127.0.0.1:2379" in one[0]]

@@ -1,4 +1,4 @@
-"""Runs the commands in docs/guides/security.md in order and checks their output."""
+"""Runs the commands in docs/guides/add-users.md in order and checks their output."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from kvnode.cli.main import run
 from tests.support.node import Node
 from tests.support.paths import ROOT
 
-PAGE = ROOT / "docs/guides/security.md"
+PAGE = ROOT / "docs/guides/add-users.md"
 
 
 def steps() -> list[tuple[str, str]]:

@@ -431,7 +431,7 @@ def main(start: Start) -> None:
         serve(start, loop, applier)
     except MigrationError as error:
         log.exception(f"{error}. The data is intact: "
-                      "see docs/guides/upgrading.md#if-a-migration-fails")
+                      "see docs/guides/upgrade.md#if-a-migration-fails")
         sys.exit(EXIT_FATAL)
     except (DiskError, ConfigError, NewerFormatError) as error:
         if is_damage(error):

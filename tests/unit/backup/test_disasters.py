@@ -40,7 +40,7 @@ def test_the_documented_commands_work(
     tmp_path: Path, in_s3: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     place = "s3://backups/prod" if in_s3 else str(tmp_path / "backups")
-    text = (ROOT / "docs/guides/archive.md").read_text().replace("/var/backups/kvnode", place)
+    text = (ROOT / "docs/guides/archive-every-change.md").read_text().replace("/var/backups/kvnode", place)
     text = text.replace("/var/lib/kvnode", str(tmp_path / "restored"))
     follow, listing, restore, _, verify, *prunes = (
         shlex.split(line)[1:] for line in re.findall(r"^kvnode .*", text, re.MULTILINE))

@@ -18,7 +18,7 @@ from tests.support.paths import ROOT
 
 KEYS = "keys: {a: {}}\n"
 PUT = "operations: {x: {kind: put}}\n"
-PAGE = ROOT / "docs/guides/load-testing.md"
+PAGE = ROOT / "docs/guides/run-a-load-test.md"
 
 
 @pytest.mark.parametrize(("text", "complaint"), [

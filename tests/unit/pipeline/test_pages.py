@@ -1,4 +1,4 @@
-"""Runs the examples of docs/guides/pipelines.md and the README, and checks their output."""
+"""Runs the examples of docs/guides/publish-files.md and the README, and checks their output."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ PYTHON = re.compile(r"^```python\n(.*?)^```\n\n```text\n(.*?)^```", re.S | re.M)
 
 
 @pytest.mark.slow(seconds=30)
-@pytest.mark.parametrize("page", ["docs/guides/pipelines.md", "README.md"])
+@pytest.mark.parametrize("page", ["docs/guides/publish-files.md", "README.md"])
 def test_examples_print_the_documented_output(page: str, tmp_path: Path) -> None:
     text = (ROOT / page).read_text()
     blocks = CONSOLE.findall(text)

@@ -1,4 +1,4 @@
-"""The two recipes of docs/guides/pipelines.md. Traefik and CoreDNS judge the imported keys."""
+"""The two recipes of docs/guides/publish-files.md. Traefik and CoreDNS judge the imported keys."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-// The adapter lets `kvnode conformance` drive this binding. See docs/guides/conformance.md.
+// The adapter lets `kvnode conformance` drive this binding. See docs/guides/test-a-binding.md.
 package main
 
 import (
