@@ -1,4 +1,4 @@
-"""Prints how much quota a value takes in etcd and in kvnode: the table in docs/guides/size-a-node.md.
+"""Prints how much quota a value takes in etcd and in kvnode: the table in docs/reference/limits.md.
 
 Run `python -m bench.value_sizes`. Each size is loaded into new servers. The figures don't depend on
 the machine or its load.

@@ -1,4 +1,4 @@
-"""Lets `kvnode conformance` drive the Python client. See docs/guides/test-a-binding.md.
+"""Lets `kvnode conformance` drive the Python client. See docs/reference/adapter.md.
 
     kvnode conformance -- python examples/conformance_adapter.py
 """

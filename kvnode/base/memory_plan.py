@@ -1,4 +1,4 @@
-"""Divides a node's memory limit among its buffers. docs/guides/size-a-node.md has the measurements.
+"""Divides a node's memory limit among its buffers. docs/guides/size-a-node.md has examples.
 
 The processes themselves take a fixed amount. If the rest is too small for all buffers at their
 usual sizes, each of them shrinks by the same factor.

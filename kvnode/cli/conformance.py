@@ -19,7 +19,7 @@ from kvnode.cli.printing import write_line
 def conformance(args: Args) -> int:
     """Tests a binding of the native protocol against a temporary cluster.
 
-    COMMAND starts the binding's adapter, which docs/guides/test-a-binding.md describes. A proxy
+    COMMAND starts the binding's adapter, which docs/reference/adapter.md describes. A proxy
     between the binding and the cluster drops, delays and changes messages, and cuts connections.
     The exit status is 0 if no case fails.
 

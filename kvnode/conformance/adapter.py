@@ -1,4 +1,4 @@
-"""Runs a binding's adapter, and exchanges lines of JSON with it (docs/guides/test-a-binding.md)."""
+"""Runs a binding's adapter, and exchanges lines of JSON with it (docs/reference/adapter.md)."""
 
 from __future__ import annotations
 

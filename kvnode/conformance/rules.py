@@ -5,7 +5,7 @@ from __future__ import annotations
 from enum import Enum
 
 PROTOCOL_PAGE = "docs/reference/protocol.md"
-KIT_PAGE = "docs/guides/test-a-binding.md"
+KIT_PAGE = "docs/reference/adapter.md"
 
 
 class Rule(Enum):

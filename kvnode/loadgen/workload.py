@@ -1,4 +1,4 @@
-"""Reads and checks workload files. docs/guides/run-a-load-test.md describes their fields.
+"""Reads and checks workload files. docs/reference/load-generator.md describes their fields.
 
 After reading, durations are in seconds, sizes in bytes, and rates per second.
 """

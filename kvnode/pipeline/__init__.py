@@ -3,7 +3,7 @@
     plan = pipeline.plan(client, "config/", prefix="/shop/", prune=True)
     result = plan.apply()
 
-It is an ordinary client of kvnode or etcd, and keeps no state. See docs/guides/publish-files.md.
+It is an ordinary client of kvnode or etcd, and keeps no state. See docs/reference/import.md.
 
 The data flows through these modules:
 

@@ -100,7 +100,8 @@ def wait_for_identity(config: Config, layout: Layout) -> Identity:
             except (NotYetError, PeerError) as error:
                 reasons.append(str(error))
         raise NotYetError(
-            f"{'; '.join(reasons)}. If the quorum is lost for good, see docs/guides/deploy-with-helm.md")
+            f"{'; '.join(reasons)}. If the quorum is lost for good, "
+            "see docs/guides/recover-on-kubernetes.md#a-lost-quorum")
 
     return _retry(attempt, "the data directory is empty, and this member waits to join")
 

@@ -394,7 +394,7 @@ class Supervisor:
             self.heartbeats.excuse(child.title)     # restarting the whole node would not help
             self.start_watch.excuse(child.title)
         if status == -signal.SIGKILL and self.config.memory_limit_bytes:
-            fields["hint"] = "the node may have reached its memory limit: see docs/guides/size-a-node.md"
+            fields["hint"] = "the node may be at its memory limit: see docs/guides/size-a-node.md"
         log.warning("a process died, starting it again",
                     extra={"fields": fields | {"pause-seconds": round(pause, 3)}})
         metrics.RESTARTS.add()

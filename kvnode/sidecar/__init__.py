@@ -1,4 +1,4 @@
-"""Configuration for programs that know nothing of kvnode. See docs/guides/render-files.md.
+"""Configuration for programs that know nothing of kvnode. See docs/reference/sidecars.md.
 
     feed        a mirror that gives whole revisions, and caches only those that were usable
     template    turns a revision into the text of a file

@@ -1,6 +1,6 @@
 """Compares /metrics with etcd after the same requests: names, types, labels, buckets and counts.
 
-docs/reference/etcd.md lists the metrics that kvnode omits, with the reasons.
+docs/reference/metrics.md lists the metrics that kvnode omits, with the reasons.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ from tests.support.http_requests import ask
 from tests.support.paths import ROOT
 from tests.support.waiting import wait_until
 
-PAGE = ROOT / "docs/reference/etcd.md"
+PAGE = ROOT / "docs/reference/metrics.md"
 MEMBERS = 2
 
 KEY, VALUE, LEASE = "YQ==", "eHl6", 77
@@ -96,8 +96,8 @@ def shapes(text: str) -> dict[str, Shape]:
 
 
 def left_out() -> list[str]:
-    """Returns the names and patterns that docs/reference/etcd.md lists as omitted."""
-    part = PAGE.read_text().partition("\n### Left out\n")[2].partition("\n#")[0]
+    """Returns the names and patterns that docs/reference/metrics.md lists as omitted."""
+    part = PAGE.read_text().partition("\n## Left out\n")[2].partition("\n#")[0]
     return re.findall(r"`([^`]+)`", "".join(re.findall(r"^\| (`.*?) \|", part, re.MULTILINE)))
 
 

@@ -43,7 +43,7 @@ BLOCKS = {
         textwrap.dedent(block) for block in re.findall(r"```sh\n(.*?)```", section, re.DOTALL)]
     for section in re.split(r"^##? ", PAGE, flags=re.MULTILINE)[1:]
 }
-EXPORTS, FIRST_LOOK, HEALTH_PAGES = BLOCKS["Handling an outage"]
+EXPORTS, FIRST_LOOK, HEALTH_PAGES = BLOCKS["Handle an outage"]
 LOST_ID, HEALTHY_ID, DATA_DIR = "2f5225878c2ecb2d", "8e9e05c52164694d", "/var/lib/kvnode"
 END_JOBS = "trap 'kill $(jobs -p) 2>/dev/null || true' EXIT\n"
 SECONDS_MAX = 120
@@ -172,9 +172,7 @@ def operator(tmp_path: Path) -> Iterator[Operator]:
 
 
 def test_each_section_has_a_test() -> None:
-    """tests/deploy/test_monitoring.py covers the last section."""
-    _, *sections, last = BLOCKS
-    assert last == "Alerts and dashboard"
+    _, *sections = BLOCKS
     assert {f"test_{name.lower().replace(' ', '_')}" for name in sections} <= globals().keys()
 
 

@@ -89,7 +89,7 @@ def test_one_member_goes_back_until_the_finish(
         replace(NEW, node)
 
         page = (ROOT / "docs/guides/upgrade.md").read_text()
-        for line in re.findall(r"^ *(?:kubectl exec \S+ -- )?kvnode (.*)", page, re.M):
+        for line in re.findall(r"^kvnode (.*)", page, re.M):
             done = ask(node, *shlex.split(line.replace("before.db", f"{tmp_path}/before.db")))
             assert done.status == 0, done.err
         wait_status(node, NEW, NEW)
@@ -283,7 +283,7 @@ def test_both_ways_out_of_a_migration_that_fails_after_its_rehearsal(tmp_path: P
         ok(ask(node, "role", "add", "poison"))
         kvnode(f"--endpoints={node.address}", "upgrade", "finish")
         assert node.wait_end() == 1
-        node.wait_line("upgrading.md#if-a-migration-fails")
+        node.wait_line("upgrade.md#if-a-migration-fails")
     said = subprocess.run(
         [*CLI, "snapshot", "save", tmp_path / "s.db", "--data-dir", node.data_dir],
         env=node.env, check=True, capture_output=True, text=True).stderr

@@ -1,6 +1,6 @@
 """Checks the tables, names, links and commands in the documentation against the code.
 
-The tables of docs/reference/etcd.md are generated here. Set KVNODE_REWRITE=1 to update them.
+The tables of RPCs, flags and metrics are generated here. Set KVNODE_REWRITE=1 to update them.
 """
 
 from __future__ import annotations
@@ -90,9 +90,9 @@ def metrics() -> list[str]:
     return table("| name | type | |", ([f"`{row.name}`", row.kind, row.help] for row in TABLE))[:-1]
 
 
-@pytest.mark.parametrize("make", [rpcs, flags, metrics], ids=lambda make: make.__name__)
-def test_table(make: Callable[[], list[str]]) -> None:
-    tables.check(ETCD_PAGE, make.__name__, make())
+@pytest.mark.parametrize("page, make", [("etcd", rpcs), ("node", flags), ("metrics", metrics)])
+def test_table(page: str, make: Callable[[], list[str]]) -> None:
+    tables.check(ROOT / f"docs/reference/{page}.md", make.__name__, make())
 
 
 def test_http_paths_are_named() -> None:
@@ -194,6 +194,24 @@ def test_links(page: Path) -> None:
         if not to.exists() or (anchor and anchor not in anchors(to)):
             broken.append(target)
     assert broken == []
+
+
+def test_pages_that_are_named_by_their_path_exist() -> None:
+    """Messages, comments and alerts name a page, and often its section, without a link."""
+    named = {
+        (name, page.decode(), anchor.decode()) for name in sources()
+        for page, anchor in re.findall(rb"(docs/[\w/-]+\.md)#?([\w-]*)", (ROOT / name).read_bytes())
+    }
+    broken = [(name, page, anchor) for name, page, anchor in sorted(named)
+              if page not in sources() or (anchor and anchor not in anchors(ROOT / page))]
+    assert named and broken == []
+
+
+@pytest.mark.parametrize("part", ["guides", "reference"])
+def test_the_index_lists_every_page(part: str) -> None:
+    folder = ROOT / "docs" / part
+    listed = re.findall(r"^- \[.+?\]\((.+?)\)", (folder / "index.md").read_text(), re.MULTILINE)
+    assert {page.name for page in folder.glob("*.md")} - set(listed) == {"index.md"}
 
 
 @pytest.mark.parametrize("page", PAGES, ids=lambda p: p.name)

@@ -1,4 +1,4 @@
-"""Runs the `kvnode backup` examples in docs/guides/back-up.md against a folder and against S3."""
+"""Runs the `kvnode backup` examples of the guides against a folder and against S3."""
 
 from __future__ import annotations
 
@@ -27,7 +27,8 @@ from tests.support.etcd import Etcd, find, why_missing
 from tests.support.node import ROOT, Node
 from tests.support.s3 import s3_bucket
 
-PAGE = ROOT / "docs/guides/back-up.md"
+BACKUP_PAGE = ROOT / "docs/guides/back-up.md"
+RESTORE_PAGE = ROOT / "docs/guides/restore-a-cluster.md"
 
 
 @pytest.fixture(scope="module")
@@ -52,7 +53,7 @@ def test_documented_backup_commands_work(
         for value in ("first", "second", "third"):
             client.put("key", value)
         before = client.status().header.revision
-    text = PAGE.read_text().partition("## A backup every night\n")[2].partition("\n## ")[0]
+    text = BACKUP_PAGE.read_text() + RESTORE_PAGE.read_text().partition("## Go back to a time\n")[0]
     text = text.replace("/var/", f"{tmp_path}/")
     output = {}
     for command in "".join(re.findall(r"^```sh\n(.*?)^```", text, re.M | re.S)).splitlines():

@@ -1,4 +1,4 @@
-"""Runs the certificate instructions in docs/guides/add-users.md, starting from an empty folder."""
+"""Runs the certificate instructions of the two guides to TLS, starting from an empty folder."""
 
 from __future__ import annotations
 
@@ -23,22 +23,18 @@ from tests.support.node import ROOT, _is_ready
 from tests.support.process import Server, free_ports, move_ports
 from tests.support.skips import need_programs
 
-PAGE = ROOT / "docs/guides/add-users.md"
+CLIENTS_PAGE = ROOT / "docs/guides/set-up-tls.md"
+MEMBERS_PAGE = ROOT / "docs/guides/set-up-peer-tls.md"
 PYTHON = shlex.quote(sys.executable)
-
-
-def section(title: str) -> str:
-    """Returns the section of the page with this heading."""
-    return PAGE.read_text().partition(f"\n{title}")[2].partition("\n## ")[0]
 
 
 @pytest.mark.slow(seconds=30)
 def test_members(tmp_path: Path) -> None:
     """Three members serve clients over TLS, protect their native ports, and survive losing one."""
-    text, ports = section("## Certificates between members\n"), free_ports(9)
+    text, ports = MEMBERS_PAGE.read_text(), free_ports(9)
     usual = (12379, 12380, 22379, 22380, 32379, 32380)
     text = move_ports(text, {port: ports.pop() for port in usual})
-    first, keys, *_ = re.findall(r"^```sh\n(.*?)^```", section("## Certificates\n"), re.M | re.S)
+    first, keys, *_ = re.findall(r"^```sh\n(.*?)^```", CLIENTS_PAGE.read_text(), re.M | re.S)
     made, common, *members, use, degraded = re.findall(r"^```sh\n(.*?)^```", text, re.M | re.S)
 
     def run(script: str, status: int = 0) -> str:
@@ -85,7 +81,7 @@ def test_members(tmp_path: Path) -> None:
 
 def test_every_command(tmp_path: Path) -> None:
     need_programs("openssl")
-    text = section("## Certificates\n")
+    text = CLIENTS_PAGE.read_text()
     ports = dict(zip((2379, 2382, 2380), free_ports(3), strict=True))
     text = move_ports(text, ports)
     native = re.search(r"tcp://\S+:\d+", text)[0]   # type: ignore[index]

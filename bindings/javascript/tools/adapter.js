@@ -1,4 +1,4 @@
-// Lets `kvnode conformance` drive this binding. See docs/guides/test-a-binding.md.
+// Lets `kvnode conformance` drive this binding. See docs/reference/adapter.md.
 
 import { createInterface } from 'node:readline';
 import { Client, prefixEnd } from 'kvnode';

@@ -1,7 +1,7 @@
 """Encodes the requests of each kind of operation, and reads and checks their responses.
 
 The bytes are etcd's messages (proto/rpc.proto), which both protocols carry. Caller: send_loop.
-docs/guides/run-a-load-test.md describes the kinds.
+docs/reference/load-generator.md describes the kinds.
 
 With verification, a response is first checked by itself. What it claims about the store then goes
 to the history.

@@ -1,4 +1,4 @@
-"""The table of all metrics, in the order of /metrics and of docs/reference/etcd.md.
+"""The table of all metrics, in the order of /metrics and of docs/reference/metrics.md.
 
 Any process counts in a `Counter`, a `Gauge` or a `Histogram`, and /metrics shows the sum over all
 processes. A series with `labels` appears after its first event. A plain `Metric` has no storage:
@@ -23,7 +23,7 @@ Names, types, labels and buckets are those of etcd 3.7.1 (`etcd_*`, `grpc_server
   etcd_network_peer_*                        ZeroMQ messages, without ZeroMQ's own framing
   os_fd_*, process_*                         cover all processes of the node (base/processes)
 
-Metrics that this node can't measure are absent rather than zero; docs/reference/etcd.md lists them.
+Metrics that this node can't measure are absent rather than zero; that page lists them.
 The RPC latency histograms don't need --metrics=extensive, because an alert in etcd's mixin uses
 them.
 """

@@ -40,9 +40,12 @@ def test_the_documented_commands_work(
     tmp_path: Path, in_s3: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     place = "s3://backups/prod" if in_s3 else str(tmp_path / "backups")
-    text = (ROOT / "docs/guides/archive-every-change.md").read_text().replace("/var/backups/kvnode", place)
+    text = (ROOT / "docs/guides/archive-every-change.md").read_text()
+    restoring = (ROOT / "docs/guides/restore-a-cluster.md").read_text()
+    text += restoring.partition("## Go back to a time\n")[2].partition("\n## ")[0]
+    text = text.replace("/var/backups/kvnode", place)
     text = text.replace("/var/lib/kvnode", str(tmp_path / "restored"))
-    follow, listing, restore, _, verify, *prunes = (
+    follow, listing, verify, *prunes, restore, _ = (
         shlex.split(line)[1:] for line in re.findall(r"^kvnode .*", text, re.MULTILINE))
     bucket = s3_bucket(monkeypatch) if in_s3 else nullcontext()
     with bucket, Node(tmp_path / "data") as node, Client(

@@ -18,7 +18,8 @@ from tests.support.paths import ROOT
 
 KEYS = "keys: {a: {}}\n"
 PUT = "operations: {x: {kind: put}}\n"
-PAGE = ROOT / "docs/guides/run-a-load-test.md"
+GUIDE = ROOT / "docs/guides/run-a-load-test.md"
+REFERENCE = ROOT / "docs/reference/load-generator.md"
 
 
 @pytest.mark.parametrize(("text", "complaint"), [
@@ -66,9 +67,9 @@ def test_a_change_without_an_effect_is_refused(name: str, change: str) -> None:
         read_workload(name, **{change: 5})
 
 
-def test_the_page_has_a_valid_example_and_every_field(tmp_path: Path) -> None:
-    text = PAGE.read_text()
-    (tmp_path / "shop.yaml").write_text(re.findall(r"(?s)```yaml\n(.*?)```", text)[0])
+def test_the_pages_have_a_valid_example_and_every_field(tmp_path: Path) -> None:
+    text = REFERENCE.read_text()
+    (tmp_path / "shop.yaml").write_text(re.findall(r"(?s)```yaml\n(.*?)```", GUIDE.read_text())[0])
     assert read_workload(str(tmp_path / "shop.yaml")).watchers
     assert not [field for kind in (Workload, KeyShape, Operation, Watchers)
                 for field in kind.__struct_fields__ if f"`{field}`" not in text]

@@ -26,7 +26,7 @@ class Chains(NamedTuple):
     """It is for another host."""
     good: dict[str, Certificate]
     only_go: dict[str, Certificate]
-    """etcd accepts these, and OpenSSL does not. docs/reference/etcd.md lists their kinds."""
+    """etcd accepts these, and OpenSSL does not. docs/reference/security.md lists their kinds."""
     bad: dict[str, Certificate]
 
 

@@ -1,4 +1,4 @@
-"""Runs the examples of docs/guides/publish-files.md and the README, and checks their output."""
+"""Runs the examples of the README and the guides to configuration, each page on an empty node."""
 
 from __future__ import annotations
 
@@ -15,14 +15,22 @@ from tests.support.node import ROOT, Node
 from tests.support.pages import CONSOLE, check_console
 
 PYTHON = re.compile(r"^```python\n(.*?)^```\n\n```text\n(.*?)^```", re.S | re.M)
+TEMPLATE = re.compile(r"as `(\S+)`:\n\n```jinja\n(.*?)^```", re.S | re.M)
+GUIDES = ("publish-files", "publish-from-ci", "undo-a-change", "import-every-night",
+          "publish-from-python", "move-from-consul", "render-files", "set-variables")
 
 
-@pytest.mark.slow(seconds=30)
-@pytest.mark.parametrize("page", ["docs/guides/publish-files.md", "README.md"])
+@pytest.mark.slow(seconds=10)
+@pytest.mark.parametrize("page", [*(f"docs/guides/{name}.md" for name in GUIDES), "README.md"])
 def test_examples_print_the_documented_output(page: str, tmp_path: Path) -> None:
     text = (ROOT / page).read_text()
     blocks = CONSOLE.findall(text)
-    last = max(number for number, block in enumerate(blocks) if "kvnode import" in block)
+    if page == "README.md":
+        last = max(number for number, block in enumerate(blocks) if "kvnode import" in block)
+        blocks = blocks[: last + 1]
+    assert blocks or PYTHON.search(text)
+    for name, template in TEMPLATE.findall(text):
+        (tmp_path / name).write_text(template)
     shutil.copytree(ROOT / "examples", tmp_path / "examples")
     (tmp_path / ".venv").symlink_to(sys.prefix)
     with Node(tmp_path / "data") as node:
@@ -33,7 +41,7 @@ def test_examples_print_the_documented_output(page: str, tmp_path: Path) -> None
             return subprocess.run(words, cwd=tmp_path, env=os.environ | variables, text=True,
                                   stdout=subprocess.PIPE, stderr=subprocess.STDOUT, timeout=120)
 
-        check_console(blocks[: last + 1], run)
+        check_console(blocks, run)
         for code, printed in PYTHON.findall(text):
             code = code.replace("127.0.0.1:2379", node.address)
             assert run(sys.executable, "-c", code).stdout == printed

@@ -1,4 +1,4 @@
-"""The two recipes of docs/guides/publish-files.md. Traefik and CoreDNS judge the imported keys."""
+"""Follows docs/guides/configure-traefik-and-coredns.md. The real programs judge the keys."""
 
 from __future__ import annotations
 

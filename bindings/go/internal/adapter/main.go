@@ -1,4 +1,4 @@
-// The adapter lets `kvnode conformance` drive this binding. See docs/guides/test-a-binding.md.
+// The adapter lets `kvnode conformance` drive this binding. See docs/reference/adapter.md.
 package main
 
 import (
