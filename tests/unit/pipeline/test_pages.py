@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-import re
 import shutil
 import subprocess
 import sys
@@ -12,9 +11,7 @@ from pathlib import Path
 import pytest
 
 from tests.support.node import ROOT, Node
-from tests.support.pages import CONSOLE, check_console
-
-PYTHON = re.compile(r"^```python\n(.*?)^```\n\n```text\n(.*?)^```", re.S | re.M)
+from tests.support.pages import CONSOLE, PYTHON, check_console
 
 
 @pytest.mark.slow(seconds=30)
