@@ -45,10 +45,12 @@ def summary(rows: Mapping[tuple[str, str], Row]) -> str:
     lines.append(["---"] * len(lines[0]))
     for title, keys in PANELS.items():
         if rows[keys[0]].higher:
-            lines.append([f"{title}, kvnode / etcd", *(_cell(rows[key]) for key in keys)])
+            lines.append([f"{title}, ratio to etcd", *(_cell(rows[key]) for key in keys)])
     killed, frozen = (f"{median(rows[key].kvnode):,.0f} ms (etcd: "
                       f"{median(rows[key].baseline):,.0f} ms)" for key in FAILOVERS)
-    return ("".join(f"| {' | '.join(cells)} |\n" for cells in lines)
+    return ("The table shows ratios: kvnode's rate divided by etcd's. "
+            "Above 1, kvnode is faster.\n\n"
+            + "".join(f"| {' | '.join(cells)} |\n" for cells in lines)
             + f"\nWrites pause for {killed} after kill -9 of the leader, and for\n"
             f"{frozen} after the leader freezes.")
 
