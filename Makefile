@@ -20,9 +20,11 @@
 # make soak          uses the whole product for SECONDS (3600) while members are killed and frozen
 # make coverage      runs the tests, and lists the lines of Python that no process executed
 # make wheel         builds a source package and a wheel in dist/
+# make docs          builds the documentation as a site with search, in build/site
+# make docs-serve    serves that site on http://127.0.0.1:8000, and rebuilds it after each edit
 # make lint          checks style, types and imports
 # make data-rewrite  regenerates expected test outputs and generated tables
-.PHONY: setup run check test explore test-slow test-clients test-deploy test-fresh bench bench-large bench-publish bench-core bench-costs bench-cleaning sim sim-many sim-bugs fuzz soak coverage lint wheel data-rewrite clean
+.PHONY: setup run check test explore test-slow test-clients test-deploy test-fresh bench bench-large bench-publish bench-core bench-costs bench-cleaning sim sim-many sim-bugs fuzz soak coverage docs docs-serve lint wheel data-rewrite clean
 
 # Tests start many processes, so cache bytecode even if the environment disables it.
 unexport PYTHONDONTWRITEBYTECODE
@@ -112,6 +114,12 @@ wheel: setup
 	  && PATH="$(abspath $(VENV))/bin:$$PATH" auditwheel repair --strip \
 	    --plat manylinux_2_24_$$(uname -m) -w $(DIST) "$$plain"/*.whl \
 	  && mv "$$plain"/*.tar.gz $(DIST)
+
+docs: setup
+	@$(PY) -m mkdocs build $(ARGS)
+
+docs-serve: setup
+	@$(PY) -m mkdocs serve --livereload --no-strict $(ARGS)
 
 data-rewrite: setup
 	@KVNODE_REWRITE=1 $(PY) -m pytest -q tests/unit/raft tests/unit/state tests/docs/test_pages.py \

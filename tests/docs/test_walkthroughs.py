@@ -76,7 +76,7 @@ class Reader:
         if KEEPS_RUNNING.match(command):
             found = self.start(command, shown)
         elif MAY_LAG.match(command):
-            found = wait_until(lambda: self.run(command, shown), shown, SECONDS_MAX)
+            found = wait_until(lambda: self.run(command, shown), shown, SECONDS_MAX, pause=0.5)
         else:
             found = self.run(command, shown)
         assert found, f"the page shows:\n{shown}"
@@ -112,7 +112,8 @@ class Reader:
         return pattern.match("".join(lines))
 
     def press_ctrl_c(self) -> None:
-        os.kill(self.running[-1].pid, signal.SIGINT)
+        """Sends SIGTERM, because a test run in the background inherits an ignored SIGINT."""
+        os.kill(self.running[-1].pid, signal.SIGTERM)
         self.running[-1].wait_end()
         self.running.pop()
 

@@ -1,0 +1,57 @@
+"""Builds a small site with our configuration. `make docs` builds the real one."""
+
+from __future__ import annotations
+
+import re
+import shutil
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+from tests.support.paths import ROOT
+
+pytestmark = pytest.mark.slow(seconds=15)
+
+FILES = {
+    "docs/index.md": "# Home",
+    "docs/guides/index.md": "# Guides\n## Basics\n- [Z](z.md)\n- [B](b.md)",
+    "docs/guides/a.md": "# Unlisted",
+    "docs/guides/b.md": "# Second",
+    "docs/guides/z.md": "# First",
+    "NOTES.md": "# Notes\n## The flag `--at`\n[examples](examples)",
+    "examples/web.txt": "port is 8080",
+    "examples/node_modules/other.txt": "",
+}
+
+
+def build(root: Path, tutorial: str) -> subprocess.CompletedProcess[str]:
+    for name, text in (FILES | {"docs/tutorial.md": tutorial}).items():
+        (root / name).parent.mkdir(parents=True, exist_ok=True)
+        (root / name).write_text(text)
+    (root / "tools").mkdir()
+    for name in ("mkdocs.yml", ".gitignore", "tools/docs_site.py"):
+        shutil.copy(ROOT / name, root / name)
+    return subprocess.run([sys.executable, "-m", "mkdocs", "build"], cwd=root, text=True,
+                          capture_output=True, timeout=120)
+
+
+def test_pages_that_are_written_for_github(tmp_path: Path) -> None:
+    done = build(tmp_path, "Steps:\n1. Run:\n   ```sh\n   ls\n   ```\n"
+                           "2. Read [this](../NOTES.md#the-flag---at).")
+    assert done.returncode == 0, done.stderr
+    site = tmp_path / "build/site"
+    tutorial = (site / "tutorial/index.html").read_text()
+    assert re.search(r'<ol>\s*<li>Run:\s*<div class="highlight">', tutorial)
+    assert 'href="../repository/NOTES.md/#the-flag---at"' in tutorial
+    assert "port is 8080" in (site / "repository/examples/web.txt/index.html").read_text()
+    assert not (site / "repository/examples/node_modules").exists()
+    guides = (site / "guides/index.html").read_text()
+    assert re.search("Basics.*First.*Second.*Unlisted", guides, re.DOTALL)
+
+
+@pytest.mark.parametrize("text", ["[a](../missing.py)", "[a](../NOTES.md#missing)", "a <missing>"])
+def test_a_mistake_fails_the_build(text: str, tmp_path: Path) -> None:
+    done = build(tmp_path, text)
+    assert done.returncode != 0 and "missing" in done.stderr
