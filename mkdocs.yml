@@ -6,6 +6,7 @@ strict: true
 hooks: [tools/docs_site.py]
 not_in_nav: /index.md
 extra_css: [site.css]
+extra_javascript: [site.js]
 
 validation:
   omitted_files: warn
