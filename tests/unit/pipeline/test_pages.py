@@ -12,9 +12,8 @@ from pathlib import Path
 import pytest
 
 from tests.support.node import ROOT, Node
-from tests.support.pages import CONSOLE, check_console
+from tests.support.pages import CONSOLE, PYTHON, check_console
 
-PYTHON = re.compile(r"^```python\n(.*?)^```\n\n```text\n(.*?)^```", re.S | re.M)
 TEMPLATE = re.compile(r"as `(\S+)`:\n\n```jinja\n(.*?)^```", re.S | re.M)
 GUIDES = ("publish-files", "publish-from-ci", "undo-a-change", "import-every-night",
           "publish-from-python", "move-from-consul", "render-files", "set-variables")
