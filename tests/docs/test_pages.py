@@ -198,8 +198,9 @@ def test_links(page: Path) -> None:
 
 def test_pages_that_are_named_by_their_path_exist() -> None:
     """Messages, comments and alerts name a page, and often its section, without a link."""
+    files = sources().keys() - {"tests/docs/test_site.py"}      # which invents pages
     named = {
-        (name, page.decode(), anchor.decode()) for name in sources()
+        (name, page.decode(), anchor.decode()) for name in files
         for page, anchor in re.findall(rb"(docs/[\w/-]+\.md)#?([\w-]*)", (ROOT / name).read_bytes())
     }
     broken = [(name, page, anchor) for name, page, anchor in sorted(named)
