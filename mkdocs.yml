@@ -38,6 +38,8 @@ theme:
 plugins:
   - search:
       separator: '[\s\-,:=/()"]+'
+      fields:
+        title: {boost: 3}   # with the default, one word of a title beats a whole error message
 
 markdown_extensions:
   - toc:
