@@ -71,7 +71,7 @@ def _address(text: str) -> tuple[str, int]:
 @client_command(
     "[list|verify|restore|prune]",
     _PLACE,
-    switch("follow", "Keep running and also store every change, so that any second restores"),
+    switch("follow", "Keep running and also store every change, so you can restore any second"),
     seconds("every", "With --follow, take a new snapshot this often  [24h]", 0),
     Flag("keep", "With --follow, keep this much of the past, such as 30d  [all]", 0, "DURATION",
          parse=_period_to_keep),
@@ -82,10 +82,11 @@ def _address(text: str) -> tuple[str, int]:
 def take(args: Args) -> None:
     """Takes a compressed backup, and verifies it by reading it back.
 
-    See also `kvnode backup list --help`, `verify`, `restore` and `prune`.
+    # Take one backup, and keep the newest 30; run this from cron
+    kvnode backup --archive backups/ --keep-last 30
 
-    kvnode backup --archive /var/backups/kvnode --keep-last 30           for cron
-    kvnode backup --archive s3://bucket/folder --follow --keep 30d       to go back to any second
+    # Store every change, so that you can restore any second of 30 days
+    kvnode backup --archive s3://bucket/folder --follow --keep 30d
 
     For s3://, set AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY and AWS_REGION. For a provider other
     than Amazon, also set AWS_ENDPOINT_URL.
@@ -181,9 +182,10 @@ def _log(text: str) -> None:
 
 @command("", _PLACE, SIMPLE_OR_JSON)
 def list_backups(args: Args) -> None:
-    """Lists the verified backups, and the periods in which every second can be restored.
+    """Lists the backups, and the periods in which every second can be restored.
 
-    kvnode backup list --archive s3://bucket/folder
+    # See what you can restore
+    kvnode backup list --archive backups/
     """
     from kvnode.backup.expiries import expired_names
     from kvnode.backup.periods import list_periods
@@ -203,10 +205,15 @@ def list_backups(args: Args) -> None:
 def _backup_row(backup: Backup, expired: bool) -> _Row:
     row = {"type": "backup", **vars(backup), "encrypted": backup.encrypted, "expired": expired}
     del row["parts"], row["users"], row["time_ms"], row["latest_ms"], row["format"]
-    return row, (f"{backup.name}  revisions {backup.compacted} to {backup.revision}, "
-                 f"{human_bytes(backup.bytes)}, cluster {backup.cluster}"
-                 f"{', encrypted' * backup.encrypted}{', expired' * expired}" if backup.cluster
-                 else f"{backup.name}  damaged")
+    if not backup.cluster:
+        return row, f"{backup.name}  damaged"
+    line = (f"{backup.name}  revisions {backup.compacted} to {backup.revision}, "
+            f"{human_bytes(backup.bytes)}, cluster {backup.cluster}")
+    if backup.encrypted:
+        line += ", encrypted"
+    if expired:
+        line += ", expired"
+    return row, line
 
 
 def _period_rows(periods: list[Period]) -> Iterator[_Row]:
@@ -218,19 +225,20 @@ def _period_rows(periods: list[Period]) -> Iterator[_Row]:
         return row, f"{kind:6}  {start} to {end}  {text}"
 
     covered_ms = 0
-    eras = [(era, one) for one in periods for era in one.eras]
-    for era, one in sorted(eras, key=lambda pair: pair[0].start_ms):
+    eras = [(era, period) for period in periods for era in period.eras]
+    for era, period in sorted(eras, key=lambda pair: pair[0].start_ms):
         if 0 < covered_ms < era.start_ms:
             yield span("gap", covered_ms, era.start_ms, "can't be restored")
         covered_ms = max(covered_ms, era.end_ms)
-        first, last = one.first if era is one.eras[0] else era.files[0].first, era.files[-1].last
-        damage = f"; damaged: {missing_files(one)}" if one.resumes else ""
+        first = period.first if era is period.eras[0] else era.files[0].first
+        last = era.files[-1].last
+        damage = f"; damaged: {missing_files(period)}" if period.resumes else ""
         yield span("period", era.start_ms, era.end_ms,
-                   f"revisions {first} to {last}, timeline {one.timeline}{damage}",
-                   timeline=one.timeline, cluster=one.cluster, first=first, last=last,
+                   f"revisions {first} to {last}, timeline {period.timeline}{damage}",
+                   timeline=period.timeline, cluster=period.cluster, first=first, last=last,
                    damaged=bool(damage))
-    for one in periods:
-        for start_ms, end_ms in one.twice:
+    for period in periods:
+        for start_ms, end_ms in period.twice:
             yield span("twice", start_ms, end_ms, "can be restored only by revision")
 
 
@@ -241,13 +249,17 @@ def _period_rows(periods: list[Period]) -> Iterator[_Row]:
 def verify(args: Args) -> int:
     """Reads and checks the named backups and timelines, or all of them.
 
+    # Check everything in an archive
+    kvnode backup verify --archive backups/
+
+    # Rehearse a restore, and compare the result with the cluster
+    kvnode backup verify --archive s3://bucket/folder \\
+        --against http://10.0.0.1:2379
+
     Without --identity, it checks only the checksums of an encrypted backup. The exit status is 1 if
     a backup is damaged, if the identity does not decrypt one, if there are no backups, or if the
     archive differs from the cluster. --against also fails if no archiver stores the cluster's
     present state within 30 s. For it, TMPDIR needs twice the size of the database.
-
-    kvnode backup verify --archive /var/backups/kvnode
-    kvnode backup verify --archive s3://bucket/folder --against http://10.0.0.1:2379
     """
     from kvnode.backup.expiries import expired_names
     from kvnode.backup.periods import load_timelines
@@ -261,8 +273,10 @@ def verify(args: Args) -> int:
     backups = [one for one in listed if not {one.name, one.timeline} & expired]
     timelines = load_timelines(archive, listed, expired)
     if names := args.positional:
-        for name in set(names) - {it for one in backups for it in (one.name, one.timeline) if it}:
-            raise Fault(f"there is no backup {name}", hint="`kvnode backup list` shows the names")
+        known = {one.name for one in backups} | {one.timeline for one in backups if one.timeline}
+        if unknown := [name for name in names if name not in known]:
+            raise Fault(f"there is no backup {unknown[0]}",
+                        hint="`kvnode backup list` shows the names")
         backups = [one for one in backups if one.name in names or one.timeline in names]
         timelines = [one for one in timelines if one.name in names]
     elif not backups:
@@ -316,12 +330,15 @@ def _check(name: str, verify: Callable[[], bool]) -> bool:
 def restore(args: Args) -> None:
     """Creates a member's data directory from a backup.
 
+    # Restore the newest state
+    kvnode backup restore --archive backups/ --data-dir restored
+
+    # Restore a moment that `backup --follow` has recorded
+    kvnode backup restore --archive s3://bucket/folder --data-dir restored \\
+        --at 2027-01-05T14:03:00Z
+
     It restores the newest state, or that of --at. NAME is a backup or a timeline, from `kvnode
     backup list`. Afterwards, start the node with the same member flags.
-
-    kvnode backup restore --archive s3://bucket/folder --data-dir /var/lib/kvnode
-    kvnode backup restore --archive s3://bucket/folder --data-dir /var/lib/kvnode --at 81234
-    kvnode backup restore --archive s3://bucket/folder --data-dir DIR --at 2027-01-05T14:03:00Z
 
     To restore several members, run it on one machine. On the others, give the NAME, --at and
     --bump-revision that it prints. All need the same --initial-cluster.
@@ -373,13 +390,18 @@ def _restore_point(args: Args, archive: Archive, point: RestorePoint) -> None:
          "DURATION", parse=_period_to_keep),
     switch("dry-run", "Print what would be removed, but remove nothing"))
 def prune(args: Args) -> None:
-    """Removes what has expired at once, and for good. The archiver would wait for a day.
+    """Frees space in an archive, by removing what has expired for good.
+
+    # See what would go if you kept only a week
+    kvnode backup prune --archive backups/ --keep 7d --dry-run
+
+    # Remove it
+    kvnode backup prune --archive backups/ --keep 7d
+
+    `kvnode backup --follow` also removes expired files, but it waits for a day first.
 
     It needs no cluster and no free space. The newest state always stays, and so do backups that
     were taken without --follow. --keep counts back from the last write to the archive.
-
-    kvnode backup prune --archive /var/backups/kvnode
-    kvnode backup prune --archive /var/backups/kvnode --keep 7d --dry-run
     """
     from kvnode.backup import pruning
     from kvnode.backup.clocks import Clocks, now_ms, storage_ms

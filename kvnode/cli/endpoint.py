@@ -26,24 +26,27 @@ Columns = dict[str, Callable[[Any], object]]
 """Maps each heading to a function that reads its cell from a response."""
 
 _STATUS_COLUMNS: Columns = {
-    "ID": lambda s: f"{s.header.member_id:x}",
-    "version": lambda s: s.version,
-    "storage version": lambda s: s.storage_version,
-    "db size": lambda s: human_bytes(s.db_size),
-    "in use": lambda s: human_bytes(s.db_size_in_use),
-    "percentage not in use": lambda s: (
-        f"{100 - s.db_size_in_use * 100 // s.db_size if s.db_size else 0}%"),
-    "quota": lambda s: human_bytes(s.db_size_quota),
-    "is leader": lambda s: s.leader == s.header.member_id,
-    "is learner": lambda s: s.is_learner,
-    "raft term": lambda s: s.raft_term,
-    "raft index": lambda s: s.raft_index,
-    "raft applied index": lambda s: s.raft_applied_index,
-    "errors": lambda s: ", ".join(s.errors),
-    "downgrade target version": lambda s: getattr(s.downgrade_info, "target_version", ""),
-    "downgrade enabled": lambda s: getattr(s.downgrade_info, "enabled", False),
+    "ID": lambda status: f"{status.header.member_id:x}",
+    "version": lambda status: status.version,
+    "storage version": lambda status: status.storage_version,
+    "db size": lambda status: human_bytes(status.db_size),
+    "in use": lambda status: human_bytes(status.db_size_in_use),
+    "percentage not in use": lambda status: (
+        f"{100 - status.db_size_in_use * 100 // status.db_size if status.db_size else 0}%"),
+    "quota": lambda status: human_bytes(status.db_size_quota),
+    "is leader": lambda status: status.leader == status.header.member_id,
+    "is learner": lambda status: status.is_learner,
+    "raft term": lambda status: status.raft_term,
+    "raft index": lambda status: status.raft_index,
+    "raft applied index": lambda status: status.raft_applied_index,
+    "errors": lambda status: ", ".join(status.errors),
+    "downgrade target version": lambda status: getattr(status.downgrade_info, "target_version", ""),
+    "downgrade enabled": lambda status: getattr(status.downgrade_info, "enabled", False),
 }
-_HASH_COLUMNS: Columns = {"hash": lambda h: h.hash, "hash revision": lambda h: h.hash_revision}
+_HASH_COLUMNS: Columns = {
+    "hash": lambda result: result.hash,
+    "hash revision": lambda result: result.hash_revision,
+}
 
 
 def _role(status: StatusResult) -> str:
@@ -65,7 +68,7 @@ def _history(status: StatusResult) -> str:
 _OVERVIEW_COLUMNS: Columns = {
     "ID": _STATUS_COLUMNS["ID"],
     "role": _role,
-    "revision": lambda s: s.header.revision,
+    "revision": lambda status: status.header.revision,
     "history": _history,
     **{name: _STATUS_COLUMNS[name] for name in ("db size", "in use", "quota", "errors")},
 }
@@ -73,10 +76,12 @@ _OVERVIEW_COLUMNS: Columns = {
 
 @client_command("", CLUSTER)
 def status(args: Args) -> int:
-    """Prints the status of each endpoint.
+    """Prints the status of each endpoint, with etcdctl's columns.
 
-    With -w simple: endpoint, member id, version, storage version, size, in use, not in use, quota,
-    is leader, is learner, raft term, raft index, applied index, errors, downgrade
+    # Show all members in a table with headings
+    kvnode endpoint status --cluster -w table
+
+    Without -w table the columns have no headings, as in etcdctl. `kvnode status` is easier to read.
     """
     return EXIT_ERROR if _show_each(args, "status", "Status", Client.status, _STATUS_COLUMNS) else 0
 
@@ -84,6 +89,16 @@ def status(args: Args) -> int:
 @client_command("", CLUSTER)
 def overview(args: Args) -> int:
     """Prints each member's role and size, and how far back its history goes.
+
+    # Look at the member that you connect to
+    kvnode status
+
+    # Compare all members, and see which one leads
+    kvnode status --cluster -w table
+
+    The revision counts the changes of the store. "history" is the oldest point that you can still
+    read or roll back to. "db size" is the size of the database, and "in use" is the part that holds
+    data. "quota" is the limit at which the store refuses writes.
 
     `kvnode endpoint status` prints etcdctl's columns instead.
     """
@@ -102,7 +117,11 @@ def overview(args: Args) -> int:
 
 @client_command("", CLUSTER)
 def health(args: Args) -> None:
-    """Checks that each endpoint serves a linearizable read and that no alarm is active."""
+    """Checks that each endpoint can reach a quorum, and that no alarm is active.
+
+    # Exit with 1 unless all members are healthy
+    kvnode endpoint health --cluster
+    """
     out = output(args, "protobuf")
     login(args)    # Prompt for the password once, before the threads start.
     urls = all_endpoints(args)
@@ -148,8 +167,14 @@ def _check_health(args: Args, url: str) -> tuple[tuple[str, bool, str, str], str
 
 @client_command("", number("rev", "Maximum revision to hash  [the latest]"), CLUSTER)
 def hashkv(args: Args) -> None:
-    """Prints the hash of the key-value history of each endpoint's member."""
-    if error := _show_each(args, "hash", "HashKV", lambda c: c.hash_kv(args.rev), _HASH_COLUMNS):
+    """Prints the hash of the key-value history of each endpoint's member.
+
+    # Compare the members; at the same revision, their hashes must be equal
+    kvnode endpoint hashkv --cluster -w table
+    """
+    error = _show_each(
+        args, "hash", "HashKV", lambda client: client.hash_kv(args.rev), _HASH_COLUMNS)
+    if error:
         raise Fault(error)
 
 

@@ -53,6 +53,10 @@ def _mode(text: str) -> int:
 def render(args: Args) -> None:
     """Writes files from Jinja2 templates and the keys under a prefix.
 
+    # Try a template, and print the result
+    kvnode render nginx.conf.j2 - --prefix /web/
+
+    # Keep a file current, check each version, and reload the program
     kvnode render nginx.conf.j2 /etc/nginx/nginx.conf --prefix /web/ --follow \\
         --check 'nginx -t -c {file}' --reload 'nginx -s reload'
 
@@ -97,7 +101,8 @@ def _templates_and_files(args: Args) -> tuple[list[str], list[str]]:
     if not files or len(templates) != len(files):
         raise Fault("render takes a template and the file to write, or several such pairs",
                     EXIT_ARGS, "the file - prints the result")
-    if len(set(map(os.path.realpath, files)) - set(map(os.path.realpath, templates))) < len(files):
+    read, written = set(map(os.path.realpath, templates)), set(map(os.path.realpath, files))
+    if len(written) < len(files) or read & written:
         raise Fault("the templates and their results must all be different files", EXIT_ARGS)
     for file in files:
         if file.endswith((".j2", ".jinja", ".jinja2")):     # as after `render *.j2`
@@ -133,7 +138,8 @@ async def _wait_open(feed: Feed) -> None:
             return
         except UnavailableError as error:
             if said != str(error):
-                report(f"waiting for the store: {(said := str(error))}", hint_for(error))
+                said = str(error)
+                report(f"waiting for the store: {said}", hint_for(error))
             await asyncio.sleep(1)
 
 
@@ -145,7 +151,11 @@ async def _wait_open(feed: Feed) -> None:
 def exec_command(args: Args) -> None:
     """Runs a program with the keys under a prefix as environment variables.
 
-    kvnode exec --prefix /shop/ -- ./server --port 80
+    # See which variables a program would get
+    kvnode exec --prefix /shop/ -- env
+
+    # Start a server, with the last known keys if the store is down
+    kvnode exec --prefix /shop/ --cache shop.cache -- ./server --port 80
 
     The key /shop/db/host becomes DB_HOST. The program replaces this process, so it gets its signals
     and sets its exit status.
@@ -173,7 +183,9 @@ def _inherited_variables() -> dict[bytes, bytes]:
     with suppress(OSError):
         original = Path("/proc/self/environ").read_bytes().split(b"\0")
         variables.pop(b"LC_CTYPE", None)
-        variables.update(one.partition(b"=")[::2] for one in original if one[:9] == b"LC_CTYPE=")
+        for assignment in original:
+            if assignment.startswith(b"LC_CTYPE="):
+                variables[b"LC_CTYPE"] = assignment.removeprefix(b"LC_CTYPE=")
     return variables
 
 
@@ -200,7 +212,8 @@ def _become(command: list[str], variables: dict[bytes, bytes]) -> NoReturn:
 def register(args: Args) -> None:
     """Announces a service while its check passes, until SIGTERM or Ctrl-C.
 
-    kvnode register services/web 10.0.0.5:80 --check http://10.0.0.5/health --dns web.example.com
+    # List this server under services/web while it is healthy
+    kvnode register services/web 10.0.0.5:80 --check http://10.0.0.5/health
 
     The entry is the key NAME/ADDRESS. etcd's gRPC resolver finds it as etcd:///NAME. It returns by
     itself after an outage.
