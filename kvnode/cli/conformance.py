@@ -29,7 +29,7 @@ def conformance(args: Args) -> int:
     # Debug one case
     kvnode conformance --case resending/lost-response --trace -- ./adapter
 
-    COMMAND starts the binding's adapter, which docs/guides/conformance.md describes. A proxy
+    COMMAND starts the binding's adapter, which docs/reference/adapter.md describes. A proxy
     between the binding and the cluster drops, delays and changes messages, and cuts connections.
     The exit status is 0 if no case fails.
     """
