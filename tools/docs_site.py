@@ -194,3 +194,5 @@ def on_page_markdown(markdown: str, page: Page, **_: object) -> None:
         page.meta["search"] = {"exclude": True}
     elif page.file.src_uri.startswith(("design/", "repository/")):
         page.meta["search"] = {"boost": 0.2}     # pages for users come first
+    elif page.file.src_uri.startswith(("concepts/", "guides/")):
+        page.meta["search"] = {"boost": 2}       # an explanation comes before the details

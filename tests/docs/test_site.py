@@ -16,10 +16,10 @@ pytestmark = pytest.mark.slow(seconds=15)
 
 FILES = {
     "docs/index.md": "# Home",
-    "docs/guides/index.md": "# Guides\n## Basics\n- [Z](z.md)\n- [B](b.md)",
-    "docs/guides/a.md": "# Unlisted",
-    "docs/guides/b.md": "# Second",
-    "docs/guides/z.md": "# First",
+    "docs/guides/index.md": "# Guides\n## Basics\n- [1](upgrade.md)\n- [2](keys.md)",
+    "docs/guides/install.md": "# Unlisted",
+    "docs/guides/keys.md": "# Second",
+    "docs/guides/upgrade.md": "# First",
     "NOTES.md": "# Notes\n## The flag `--at`\n[examples](examples)",
     "examples/web.txt": "port is 8080",
     "examples/node_modules/other.txt": "",
