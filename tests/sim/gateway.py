@@ -153,6 +153,7 @@ class Gateway(real.Gateway):
     watching: Any
 
     def __init__(self, host: Member, start: Start) -> None:
+        self.set_initial_state()
         self.host = host
         self.world = host.sim.world
         self.start = start

@@ -16,9 +16,9 @@ from types import FrameType
 import pytest
 
 from kvnode.base.codes import Code
-from kvnode.server.gateway.gateway import Gateway
 from tests.oracle.requests import Put, Range
 from tests.sim.calm import Calm, calm
+from tests.sim.gateway import Gateway
 from tests.sim.links import Net, Server
 from tests.sim.member import Member
 from tests.sim.world import SECOND
@@ -72,7 +72,7 @@ def count(sim: Calm, member: Member, request: Put | Range) -> tuple[int, Counter
 
 
 @pytest.mark.parametrize(("sent", "on_leader", "frames", "calls_max"), [
-    (PUT, True, 9, 83), (PUT, False, 11, 102), (READ, True, 4, 50), (READ, False, 4, 51),
+    (PUT, True, 9, 63), (PUT, False, 11, 82), (READ, True, 4, 28), (READ, False, 4, 29),
 ], ids=["put", "put on a follower", "read", "read on a follower"])
 def test_the_work_of_one_request(
     sent: Put | Range, on_leader: bool, frames: int, calls_max: int

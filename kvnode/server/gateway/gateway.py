@@ -74,24 +74,15 @@ TICK_SECONDS = 1.0
 BLOCKED_SECONDS = 0.001
 DRAIN_SECONDS = 1.5
 LOG_AGAIN_SECONDS = 30.0
+_READ_INDEX_OK, _RESULTS = Frame.READ_INDEX_OK, Frame.RESULTS    # looking them up is slow
 
 
 class Gateway:
     """One gateway process."""
 
-    session_requested = False
-    quarantined = False
-    is_ready = False
-    stopping = False
-    failed = False
-    applier_ready = False   # the current applier has sent its first HEAD
-    leader_known = False    # the current consensus has sent its first LEADER
-    last_leader = Leader(0, 0)
-    waiting = False         # its bit in WAITING
-    will_flush = False      # a turn is running and has not flushed HTTP/2 yet
-
     def __init__(self, start: Start, loop: asyncio.AbstractEventLoop) -> None:
         config = start.config
+        self.set_initial_state()
         self.start = start
         self.loop = loop
         self.incarnation = random_u64()
@@ -158,6 +149,18 @@ class Gateway:
         mode, kept = config.compaction()
         if kept and start.number == 0:
             turns.while_serving(lambda: compact_periodically(mode, kept, member))
+
+    def set_initial_state(self) -> None:
+        self.session_requested = False
+        self.quarantined = False
+        self.is_ready = False
+        self.stopping = False
+        self.failed = False
+        self.applier_ready = False      # the current applier has sent its first HEAD
+        self.leader_known = False       # the current consensus has sent its first LEADER
+        self.last_leader = Leader(0, 0)
+        self.waiting = False            # its bit in WAITING
+        self.will_flush = False         # a turn is running and has not flushed HTTP/2 yet
 
     def create_queues(self) -> None:
         """Create the compiled parts that hold requests and responses."""
@@ -389,7 +392,7 @@ class Gateway:
 
     def on_consensus(self, message: Message) -> None:
         kind, payload = message.kind, message.payload
-        if kind == Frame.READ_INDEX_OK:
+        if kind == _READ_INDEX_OK:
             self.reading.on_read_index(payload)
         elif kind == Frame.REFUSED:
             self.proposals.on_refused(payload)
@@ -435,7 +438,7 @@ class Gateway:
         self.turns.soon()
 
     def on_applier(self, message: Message) -> None:
-        if message.kind == Frame.RESULTS:
+        if message.kind == _RESULTS:
             self.will_flush = True      # the link runs a turn after its frames
             self.on_database_changed()
             self.proposals.on_results(message.payload)

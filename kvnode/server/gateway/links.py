@@ -13,7 +13,7 @@ from kvnode.net.process_sockets import Dealer
 RECONNECT_SECONDS = 0.003
 
 
-@dataclass
+@dataclass(eq=False, repr=False)
 class ReconnectingLink:
     """A connection to the socket at `path` that is established again whenever it breaks."""
 
@@ -63,11 +63,11 @@ class ReconnectingLink:
             self.endpoint.close()
         self.endpoint = self.peer = None
 
-    def send(self, kind: int, *parts: bytes) -> bool:
+    def send(self, kind: int, payload: bytes) -> bool:
         """Send one frame. Return False if the link is down."""
         if self.endpoint is None or self.peer is None:
             return False
-        self.endpoint.send(self.peer, kind, *parts)
+        self.endpoint.send(self.peer, kind, payload)
         if self.endpoint.pending():
             self.loop.call_soon(self.on_readable)
         return True

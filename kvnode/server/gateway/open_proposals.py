@@ -45,9 +45,10 @@ FULL_SECONDS = 0.2
 OVERDUE = Backoff(2.0, 8.0)   # once the window is full, a lost proposal blocks all later ones
 STUCK_SECONDS = 1.0
 MOVING_SECONDS = 10.0      # with no result for this long, clients had better try another member
+_PROPOSE = Frame.PROPOSE
 
 
-@dataclass(slots=True)
+@dataclass(eq=False, repr=False)
 class Proposal:
     batch: bytes
     created_at: float
@@ -58,7 +59,7 @@ class Proposal:
     """It was sent more than once, so an earlier copy may have been executed."""
 
 
-@dataclass
+@dataclass(eq=False, repr=False)
 class OpenProposals:
     proposer: Proposer
     clients: ResponseWriter
@@ -88,7 +89,7 @@ class OpenProposals:
                 self.progress_at = now
             self.open[number] = Proposal(batch, now, now)
             if not (armed and hit("proposal")):
-                self.consensus.send(Frame.PROPOSE, batch)
+                self.consensus.send(_PROPOSE, batch)
             if armed:
                 hit("proposed")
 
@@ -127,7 +128,7 @@ class OpenProposals:
             proposal.repeated = True
             proposal.sent_at = self.turns.loop.time()
             self.last_resent = max(self.last_resent, number)
-            self.consensus.send(Frame.PROPOSE, proposal.batch)
+            self.consensus.send(_PROPOSE, proposal.batch)
 
     def on_refused(self, payload: bytes) -> None:
         """Handle a REFUSED frame: consensus did not accept a proposal because the disk is full.
@@ -197,7 +198,7 @@ class OpenProposals:
             self.suspects = set(self.open)
             self.empty_number, batch = self.proposer.take_empty()
             self.open[self.empty_number] = Proposal(batch, now, now, clients_wait=False)
-            self.consensus.send(Frame.PROPOSE, batch)
+            self.consensus.send(_PROPOSE, batch)
 
     def _why_stuck(self) -> str:
         if not self.cluster.reported_leader:

@@ -27,7 +27,7 @@ _READ_INDEX = Frame.READ_INDEX
 _encode_request, _decode_reply = ReadIndex.numbers.pack, ReadIndexOk.numbers.unpack
 
 
-@dataclass
+@dataclass(eq=False, repr=False)
 class Reading:
     queue: ReadQueue
     view: DatabaseView

@@ -9,6 +9,7 @@ from typing import Any
 import pytest
 
 from kvnode.server.gateway.open_proposals import OVERDUE, OpenProposals
+from kvnode.server.gateway.turns import Turns
 
 HOUR = 3600
 
@@ -27,7 +28,8 @@ class Follower:
         cluster: Any = SimpleNamespace(
             several=True, timeout=7.0, reported_leader=2, leader=lambda: 2,
             leads_elsewhere=lambda: True)
-        turns: Any = SimpleNamespace(loop=SimpleNamespace(time=lambda: self.now), soon=lambda: None)
+        loop: Any = SimpleNamespace(time=lambda: self.now, call_soon=lambda _: None)
+        turns = Turns(loop, lambda: None)
         nobody: Any = None
         self.proposals = OpenProposals(self.proposer, nobody, consensus, cluster, turns, "")
 

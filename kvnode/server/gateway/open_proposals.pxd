@@ -1,0 +1,21 @@
+"""C types for open_proposals.py."""
+
+from kvnode.server.gateway.turns cimport Turns
+
+cdef dict armed
+cdef object _PROPOSE
+
+cdef class Proposal:            # in the order of the dataclass
+    cdef public object batch, created_at, sent_at, times_overdue
+    cdef public bint clients_wait, repeated
+
+cdef class OpenProposals:       # in the order of the dataclass
+    cdef public object proposer, clients, consensus, cluster
+    cdef public Turns turns
+    cdef public object disk
+    cdef public dict open
+    cdef public object progress_at, stuck, empty_number, suspects, last_resent
+
+    cpdef send_queued(self)
+    cpdef on_results(self, results)
+    cpdef forget_finished(self)
