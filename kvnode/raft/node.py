@@ -99,6 +99,11 @@ class Node(Raft):
         """Tell all followers the commit index. Call it if `commit_delayed` stays set too long."""
         replication.send_commit(self)
 
+    def report_waiting(self, member: MemberID) -> None:
+        """Report that a follower waits for the last entry, so its commit must not be delayed."""
+        if member in self.progress:
+            self.progress[member].awaited = self.log.last_index
+
     def mute(self, muted: bool) -> None:
         """Stop or resume a leader's heartbeats and APPENDs. The others replace a muted leader."""
         self.muted = muted

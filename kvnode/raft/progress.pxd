@@ -4,7 +4,7 @@ from libc.stdint cimport uint64_t
 
 cdef class Progress:
     cdef public uint64_t match, next, known_commit, pending_snapshot
-    cdef public uint64_t sent_commit, acked_round, check_after
+    cdef public uint64_t sent_commit, awaited, acked_round, check_after
     cdef public str state
     cdef public bint paused, recent_active, clients_wait
     cdef public Py_ssize_t silent_checks
@@ -13,6 +13,7 @@ cdef class Progress:
 
     cpdef bint window_full(self)
     cpdef bint lacks_commit(self, uint64_t committed)
+    cpdef bint awaits_commit(self, uint64_t committed)
     cpdef sent(self, uint64_t count, Py_ssize_t size)
     cpdef bint maybe_update(self, uint64_t index)
     cpdef acknowledged(self, index)

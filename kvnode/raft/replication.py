@@ -68,11 +68,10 @@ def replicate(r: Raft) -> bool:
         while not progress.paused and (progress.next <= last or progress.state == PROBE):
             if not send_append(r, member, progress):
                 break
-        if progress.lacks_commit(committed):
-            if progress.clients_wait and committed == last:
-                send_append(r, member, progress, CONTEXT_COMMIT)
-            else:
-                r.commit_delayed = True
+        if committed == last and progress.awaits_commit(committed):
+            send_append(r, member, progress, CONTEXT_COMMIT)
+        elif progress.lacks_commit(committed):
+            r.commit_delayed = True
     return steady
 
 

@@ -271,6 +271,7 @@ class Consensus:
         if message.type == PROPOSE and self.node.role == LEADER:
             for entry in message.entries:
                 self.proposals.add_forwarded(entry.data)
+            self.entries.forwarders.add(message.sender)
         elif message.type == APPEND and not self.disk.has_ample_space:
             if self.disk.has_room_for(data_bytes(message.entries)):
                 self.node.step(message)

@@ -19,6 +19,7 @@ cdef class EntryPath:
     cdef public uint64_t durable_number
     cdef public Py_ssize_t small_bytes
     cdef public object format
+    cdef public set forwarders
     cdef Node _node
     cdef Log _wal
     cdef ApplierLink _applier

@@ -66,6 +66,7 @@ class EntryPath:
         self.durable_number = 0                     # of the last Ready that has been synced
         self.small_bytes = SMALL_BYTES
         self.format = FORMAT_FIRST                  # in force; the caller keeps it up to date
+        self.forwarders: set[MemberID] = set()      # of the waiting proposals; the caller adds them
         self._quick = True                          # the last sync took less than QUICK_US
         self._unreachable: set[MemberID] = set()    # their bulk connection has dropped entries
 
@@ -89,8 +90,12 @@ class EntryPath:
         if armed:
             hit("proposed")
         proposals.take(len(batches))
+        for member in self.forwarders:
+            self._node.report_waiting(member)
         if proposals.waiting:
             self._loop.turn_within(0)
+        else:
+            self.forwarders.clear()
         return []
 
     def forward(self, proposals: Proposals) -> None:

@@ -12,9 +12,9 @@ Invariants:
   1. An incarnation's session is registered before the first write of a client is accepted.
   2. Responses are sent at the end of each turn, after the watch events that precede them.
   3. No client is read while the proposer is overloaded.
-  4. The gateway's bit in WAITING is set before a turn proposes or reads anything, and stays set
-     while a client waits. The applier looks at it after each commit. So the turn's snapshot has
-     that commit, or a HEAD frame follows.
+  4. The gateway's bit in WAITING is set before a turn serves from the database, and stays set
+     while a client waits for it to change. The applier looks at the bit after each commit. So the
+     turn's snapshot has that commit, or a HEAD frame follows.
 """
 
 from __future__ import annotations
@@ -291,9 +291,6 @@ class Gateway:
         """
         view, requests, proposer = self.view, self.requests, self.proposer
         self.will_flush = True
-        if not self.waiting:
-            self.set_waiting(True)
-            self.on_database_changed()      # it may have, without a HEAD frame
         while events := self.native.conns.take_events():
             self.admin.on_events(events)
         if self.admin.waiting and self.admin.turn():
@@ -301,6 +298,9 @@ class Gateway:
         while requests.pending and requests.deliver():
             pass
         self.proposals.send_queued()
+        if not self.waiting:
+            self.set_waiting(True)
+            self.on_database_changed()      # it may have, without a HEAD frame
         if self.quarantined != bool(self.counters.get(QUARANTINE)):
             self.update_quarantine()
         if self.quarantined:
@@ -326,9 +326,10 @@ class Gateway:
             hit("flushed")
 
     def has_waiting_clients(self) -> bool:
-        """Return whether the next commit may let this gateway send something."""
+        """Return whether any commit may let this gateway send something. A write needs only its
+        own commit, which brings a RESULTS frame."""
         return bool(
-            self.proposals.open or self.reads.reads_waiting or not self.watching.watches.idle
+            self.reads.reads_waiting or not self.watching.watches.idle
             or self.keep_alives.calls.open_count or len(self.compactions)
         )
 
