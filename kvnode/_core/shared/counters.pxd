@@ -11,6 +11,7 @@ cdef enum:
     COUNTER_GENERATION = 4
     COUNTER_DAMAGE = 5  # findings of the scrubber since the applier's start
     COUNTER_WAITING = 6  # bit n: gateway n wants to learn of each commit at once
+    COUNTER_WRITING = 7  # bit n: gateway n has an open proposal
     COUNTER_READING = 8  # + gateway number: lowest revision it is reading, 0 = none
     # + gateway number: monotonic microseconds of the gateway's last heartbeat, or 0 if it is not
     # forwarding keep-alives

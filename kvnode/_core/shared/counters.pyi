@@ -6,6 +6,7 @@ TERM: int
 GENERATION: int
 DAMAGE: int
 WAITING: int
+WRITING: int
 READING: int
 GATEWAY_LIVENESS: int
 LEASES: int

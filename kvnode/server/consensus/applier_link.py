@@ -4,10 +4,12 @@
     entries commit, or a turn ends               -> `feed` sends the rest and the commit index
     an applier connects or installs a snapshot   -> `resume_after`
 
-A small entry is *deferred*: it waits for its commit, so that one frame carries both. If another
-entry follows first, both are sent uncommitted. Entries are sent while less than `backlog_max` bytes
-are queued on the link, and less than `unapplied_max` wait in the applier, as they do while its
-memtables are full. They are read from the log whether they are durable or not.
+Small entries are *deferred*: they wait for the next commit, so that one frame carries both. A large
+entry or a change of the members is sent at once, together with the deferred ones.
+
+Entries are sent while less than `backlog_max` bytes are queued on the link, and less than
+`unapplied_max` wait in the applier, as they do while its memtables are full. Otherwise they are
+read from the log later, whether they are durable or not.
 
 Invariants:
  A1 Entries are sent in order without gaps. An index is sent again only if its entry was replaced or
@@ -25,12 +27,14 @@ from kvnode.base.limits import MIB, QUEUE_BYTES
 from kvnode.net.frames import Frame
 from kvnode.net.link import Endpoint, Peer
 from kvnode.raft.codec import encode_entries
-from kvnode.raft.types import Entry
+from kvnode.raft.types import ENTRY_CONFIGURATION, Entry
 from kvnode.server.loop import Loop
 from kvnode.storage.log.log import Log
 
 SEND_BYTES = 4 * MIB
 RETRY_SECONDS = 0.002
+DEFERRED_MAX = 32       # entries
+_FEED = Frame.FEED
 _FEED_HEAD = struct.Struct("<QQ")       # the commit index and its term, or zeros
 Entries = Sequence[tuple[int, int, int, bytes]]
 
@@ -47,6 +51,7 @@ class ApplierLink:
         self.floor = 0                      # the applied index when the quarantine started
         self.installing = False             # a snapshot is being logged; INSTALL must be sent first
         self.deferred: list[Entry] = []     # the newest entries, which wait for their commit
+        self.deferred_at = 0.0              # the loop's time when the first of them was appended
         self.sent_index = self.sent_commit = 0
         self._sent_term = 0                 # of the entry at `sent_index`, or 0 if unknown
         self._unapplied: deque[tuple[int, int]] = deque()   # frames of entries: last index, bytes
@@ -92,14 +97,16 @@ class ApplierLink:
     def offer(self, entries: list[Entry], small: bool) -> None:
         """Send or defer entries that were just appended to the log."""
         self.rewind(entries[0].index)
-        if self.deferred:
+        if not self.deferred:
+            self.deferred_at = self._loop.now
+        self.deferred += entries
+        if not small or len(self.deferred) > DEFERRED_MAX or _changes_members(entries):
             self._send_uncommitted(self.deferred)
             self.deferred = []
-            self._send_uncommitted(entries)
-        elif small:
-            self.deferred = entries
-        else:
-            self._send_uncommitted(entries)
+
+    def lacks_only_deferred(self) -> bool:
+        """Return whether there are deferred entries, and the applier may apply all before them."""
+        return bool(self.deferred) and self.deferred[0].index == self.sent_commit + 1
 
     def _send_uncommitted(self, entries: list[Entry]) -> None:
         """Send the entries if possible. Otherwise `feed` reads them from the log later."""
@@ -122,17 +129,18 @@ class ApplierLink:
                 end = self.sent_index       # they stay deferred
             else:
                 self.deferred = []
-                if is_tail and committed >= end:
+                if is_tail and self._has_space():
                     entries = deferred
         while True:
             if not entries and self.sent_index < end and self._has_space():
                 entries = log.entries(self.sent_index + 1, end + 1, SEND_BYTES)
             if entries:
                 self.sent_index, self._sent_term, _, _ = entries[-1]
-            commit = committed if committed < self.sent_index else self.sent_index
+            commit = min(committed, self.sent_index)
             if commit > self.sent_commit:
                 self.sent_commit = commit
-                term = (self._sent_term if commit == self.sent_index else 0) or log.term(commit)
+                knows_term = commit == self.sent_index and self._sent_term != 0
+                term = self._sent_term if knows_term else log.term(commit)
                 assert term is not None
                 self._send_feed(commit, term, entries)
             elif entries:
@@ -151,6 +159,10 @@ class ApplierLink:
         if entries:
             self._unapplied.append((self.sent_index, len(encoded)))
             self._unapplied_bytes += len(encoded)
-        self._server.send(self.peer, Frame.FEED, _FEED_HEAD.pack(commit, term), encoded)
+        self._server.send(self.peer, _FEED, _FEED_HEAD.pack(commit, term), encoded)
         if armed and term:
             hit("commit-sent")
+
+
+def _changes_members(entries: list[Entry]) -> bool:
+    return ENTRY_CONFIGURATION in [entry.type for entry in entries]

@@ -51,7 +51,7 @@ from kvnode.server.consensus.alarms import SpaceWatch
 from kvnode.server.consensus.applier_link import ApplierLink
 from kvnode.server.consensus.delay import Delay
 from kvnode.server.consensus.disk_monitor import DiskMonitor
-from kvnode.server.consensus.entry_path import EntryPath
+from kvnode.server.consensus.entry_path import LAG_SECONDS, EntryPath
 from kvnode.server.consensus.handover import Handover
 from kvnode.server.consensus.integrity import Integrity
 from kvnode.server.consensus.leasing import LEASE_FRAMES, LeaseKeeper
@@ -76,7 +76,6 @@ FETCH_BYTES = MIB // 8
 TICK_MS_MAX = 100       # the helpers' constants of time rely on this, whatever the flags say
 SPARES_SECONDS = 1.0
 ABSENT_SECONDS = 5.0
-COMMIT_DELAY_SECONDS = 0.008    # below 10 ms even if the loop rounds it up
 NARROW_ROUND_SECONDS = 0.003    # longer than a follower's blocking sync (`entry_path.QUICK_US`)
 
 
@@ -126,7 +125,7 @@ class Consensus:
         )
         loop.add_source(server, self.receive)
         loop.add(wal.fileno(), self.entries.on_log)
-        self.commit_delay = Delay(loop, COMMIT_DELAY_SECONDS)
+        self.commit_delay = Delay(loop, LAG_SECONDS)
         self.round_delay = Delay(loop, NARROW_ROUND_SECONDS)
         self.ticks = 0
         self.ticks_per_heartbeat = ceil(config.heartbeat_interval / TICK_MS_MAX)
@@ -289,9 +288,12 @@ class Consensus:
         Every put runs this, so it calls a helper only if that has work to do.
         """
         node, entries, proposals = self.node, self.entries, self.proposals
+        entries.helpers_wait = bool(self.leases.appended)
         if self.leases.requests.open:
+            entries.helpers_wait = True
             self.leases.turn()
         if self.membership.requests:
+            entries.helpers_wait = True
             self.membership.turn()
         if proposals.waiting and node.leader:
             if node.role != LEADER:

@@ -12,7 +12,7 @@ from kvnode.storage.log.log cimport Log
 
 cdef dict armed
 cdef uint64_t SOLE
-cdef object APPLIED, COMMIT, encode_message, merge
+cdef object APPLIED, COMMIT, WAITING, WRITING, encode_message, merge
 
 cdef class EntryPath:
     cdef public list in_flight
@@ -20,6 +20,8 @@ cdef class EntryPath:
     cdef public Py_ssize_t small_bytes
     cdef public object format
     cdef public set forwarders
+    cdef public bint helpers_wait
+    cdef uint64_t _before_writes, _held_commit
     cdef Node _node
     cdef Log _wal
     cdef ApplierLink _applier
@@ -32,6 +34,9 @@ cdef class EntryPath:
     cpdef forward(self, Proposals proposals)
     cpdef handle(self, Ready ready)
     cpdef feed_applier(self)
+    @cython.locals(seconds=double)
+    cdef double _seconds_to_hold(self, uint64_t committed, bint is_writing)
+    cdef bint _is_awaited(self, uint64_t committed)
     @cython.locals(message=Message)
     cpdef send(self, list messages)
     cpdef write(self, Ready ready, bint small)

@@ -21,7 +21,7 @@ Invariants:
 from collections.abc import Callable
 
 from kvnode._core.codec.envelope import merge
-from kvnode._core.shared.counters import APPLIED, COMMIT, SOLE, SharedCounters
+from kvnode._core.shared.counters import APPLIED, COMMIT, SOLE, WAITING, WRITING, SharedCounters
 from kvnode.base.failpoint import armed, hit
 from kvnode.base.ids import MemberID
 from kvnode.base.limits import KIB
@@ -38,6 +38,7 @@ from kvnode.server.loop import Loop
 from kvnode.storage.log.log import Log
 
 QUICK_US = 2000         # after a slower sync, the log's thread does the next one
+LAG_SECONDS = 0.008     # of a member where nobody waits; below 10 ms even if the loop rounds it up
 SMALL_BYTES = 16 * KIB
 ENTRY_BYTES = SEND_BYTES
 BULK = frozenset({APPEND, PROPOSE, SNAPSHOT})
@@ -67,6 +68,9 @@ class EntryPath:
         self.small_bytes = SMALL_BYTES
         self.format = FORMAT_FIRST                  # in force; the caller keeps it up to date
         self.forwarders: set[MemberID] = set()      # of the waiting proposals; the caller adds them
+        self.helpers_wait = False                   # for the applier; the caller keeps it current
+        self._before_writes = 0                     # no entry up to here has an open local write
+        self._held_commit = 0                       # the last one that the applier was not sent
         self._quick = True                          # the last sync took less than QUICK_US
         self._unreachable: set[MemberID] = set()    # their bulk connection has dropped entries
 
@@ -128,9 +132,43 @@ class EntryPath:
             node.report_unreachable(self._unreachable.pop())
 
     def feed_applier(self) -> None:
-        """Send the applier the entries and the commit index that it lacks."""
-        self._applier.on_applied(self._counters.get(APPLIED))
-        self._applier.feed(self._wal, self._node.log.handed_applying)
+        """Send the applier the entries and the commit index, unless they can wait."""
+        committed = self._node.log.handed_applying
+        is_writing = self._counters.get(WRITING) != 0
+        if not is_writing:
+            self._before_writes = self._node.log.last_index
+        seconds = self._seconds_to_hold(committed, is_writing)
+        if seconds > 0:
+            self._held_commit = committed
+            self._loop.turn_within(seconds)
+        else:
+            self._applier.on_applied(self._counters.get(APPLIED))
+            self._applier.feed(self._wal, committed)
+
+    def _seconds_to_hold(self, committed: int, is_writing: bool) -> float:
+        """Return how long committed entries may wait for more, to share one turn of the applier.
+
+        The time counts from their arrival, so it doesn't add to a leader's delay of the commit.
+        """
+        applier = self._applier
+        if committed <= applier.sent_commit or self._is_awaited(committed):
+            return 0
+        if not applier.lacks_only_deferred():
+            return 0
+        seconds = applier.deferred_at + LAG_SECONDS - self._loop.now
+        if committed > self._held_commit and seconds < LAG_SECONDS / 2 and not is_writing:
+            return 0    # the next commit may come too late, and a timer would cost a wake-up
+        return seconds
+
+    def _is_awaited(self, committed: int) -> bool:
+        """Return whether anybody on this member may wait for the entries up to `committed`.
+
+        A later read starts a turn, which asks again. Only a sole voter's reads bypass consensus.
+        """
+        return (
+            committed > self._before_writes or self._node.sole or self.helpers_wait
+            or self._counters.get(WAITING) != 0
+        )
 
     def send(self, messages: list[Message]) -> None:
         """Send Raft messages to other members. A message is dropped if its queue is full.

@@ -24,6 +24,7 @@ import logging
 import os
 import signal
 import sys
+from functools import partial
 from math import ceil
 from typing import Any
 
@@ -36,7 +37,7 @@ from kvnode._core.gateway.proposer import Proposer
 from kvnode._core.gateway.read_queue import ReadQueue
 from kvnode._core.gateway.responses import OwnResponses, ResponseWriter, ResponseWriters
 from kvnode._core.shared import connection_errors
-from kvnode._core.shared.counters import QUARANTINE, READING, WAITING, SharedCounters
+from kvnode._core.shared.counters import QUARANTINE, READING, WAITING, WRITING, SharedCounters
 from kvnode.base.clock import random_u64
 from kvnode.base.codes import Code, Kind
 from kvnode.base.failpoint import armed, hit
@@ -192,7 +193,8 @@ class Gateway:
         self.writers.add(grpc)
         self.availability = Availability(self.counters, cluster, self.proposer, self.http2)
         self.proposals = OpenProposals(
-            self.proposer, grpc, self.consensus, cluster, turns, self.start.layout.member
+            self.proposer, grpc, self.consensus, cluster, turns, self.start.layout.member,
+            partial(self.counters.set_bit, WRITING, self.start.number),
         )
         self.reading = Reading(self.reads, self.view, self.counters, self.consensus, cluster, turns)
         self.view.reading.append(self.reads.lowest_reading)

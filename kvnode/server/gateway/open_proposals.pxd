@@ -12,7 +12,7 @@ cdef class Proposal:            # in the order of the dataclass
 cdef class OpenProposals:       # in the order of the dataclass
     cdef public object proposer, clients, consensus, cluster
     cdef public Turns turns
-    cdef public object disk
+    cdef public object disk, set_writing
     cdef public dict open
     cdef public object progress_at, stuck, empty_number, suspects, last_resent
 

@@ -15,7 +15,7 @@ from kvnode.base.limits import QUEUE_BYTES
 from kvnode.net.frames import Feed, Frame
 from kvnode.raft.types import Entry
 from kvnode.server.applier.pending import Pending, split_entries
-from kvnode.server.consensus.applier_link import ApplierLink
+from kvnode.server.consensus.applier_link import DEFERRED_MAX, ApplierLink
 
 
 class Harness:
@@ -27,7 +27,8 @@ class Harness:
         self.applied: list[bytes] = []
         self.frames: list[tuple[int, int]] = []   # commit index and entry count of each frame
         self.retries: list[object] = []
-        self.link = ApplierLink(self, SimpleNamespace(turn_within=self.later))   # type: ignore[arg-type]
+        loop = SimpleNamespace(turn_within=self.later, now=0.0)
+        self.link = ApplierLink(self, loop)   # type: ignore[arg-type]
         self.peer = self.link.peer = SimpleNamespace(backlog=0)   # type: ignore[assignment]
         self.committed = 0
 
@@ -107,16 +108,23 @@ def test_a_small_entry_is_sent_with_its_commit_index() -> None:
     assert harness.frames == [(1, 1)] and harness.applied == [b"lone"]
 
 
-def test_large_and_consecutive_entries_are_sent_early() -> None:
+def test_a_large_entry_is_sent_early_and_small_ones_share_a_frame() -> None:
     harness = Harness()
     harness.append(1, 1, [b"large"], False)
     assert harness.frames == [(0, 1)]
     harness.append(2, 1, [b"small"], True)
     harness.append(3, 1, [b"small too"], True)
-    assert harness.frames == [(0, 1)] * 3
+    assert harness.frames == [(0, 1)]
     harness.committed = 2
     harness.feed()
-    assert harness.frames[3:] == [(2, 0)] and harness.applied == [b"large", b"small"]
+    assert harness.frames[1:] == [(2, 2)] and harness.applied == [b"large", b"small"]
+
+
+def test_the_deferred_entries_are_bounded() -> None:
+    harness = Harness()
+    for index in range(1, DEFERRED_MAX + 2):
+        harness.append(index, 1, [b"small"], True)
+    assert harness.frames == [(0, DEFERRED_MAX + 1)] and not harness.link.deferred
 
 
 def test_a_full_backlog_delays_entries_but_not_the_commit_index() -> None:

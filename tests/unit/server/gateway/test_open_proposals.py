@@ -31,7 +31,8 @@ class Follower:
         loop: Any = SimpleNamespace(time=lambda: self.now, call_soon=lambda _: None)
         turns = Turns(loop, lambda: None)
         nobody: Any = None
-        self.proposals = OpenProposals(self.proposer, nobody, consensus, cluster, turns, "")
+        self.proposals = OpenProposals(
+            self.proposer, nobody, consensus, cluster, turns, "", lambda _: None)
 
     def propose(self, batch: bytes) -> int:
         number = next(self.numbers)
