@@ -72,6 +72,7 @@ cdef enum:
     PIECE_BYTES = 2048             # the work is checked after this much input
     SHORT_READ_BYTES = 16384       # for a connection that may have to pause
     LARGE_HEADERS_BYTES = 4096     # HPACK fits thousands of these into one read
+    PING_BYTES = 30                # grpc-go sends a WINDOW_UPDATE and a PING after each response
     WRITE_BYTES = 262144
     SCRATCH_KEEP = 1048576
     STREAM_WINDOW = 1048576
@@ -530,6 +531,8 @@ cdef class Connection:
         self.ping_sent_us = 0
         http2.busy = http2.reading = True
         cdef bint failed = False
+        cdef bint may_be_ping = n <= PING_BYTES and self.streams == NULL
+        cdef int32_t last_id = nghttp2_session_get_last_proc_stream_id(self.session)
         cdef size_t piece
         cdef uint64_t before
         while n and not failed and self.unread is None and http2.input_work < QUEUE_WORK:
@@ -548,10 +551,23 @@ cdef class Connection:
                 http2.backlog.append(self)
             self.unread = (self.unread or b"") + p[:n]
             self.holder.add(n)
+        elif may_be_ping and last_id == nghttp2_session_get_last_proc_stream_id(self.session):
+            return self.write_at_once()
         self.reading_us += http2.now() - self.read_us
         http2.accounts.check()
         self.throttle()
         return self.request_write()
+
+    cdef int write_at_once(self) except -1:
+        """Answers input that concerns no call, which saves a turn of the gateway."""
+        if self.dirty:
+            return self.request_write()
+        self.http2.busy = True
+        try:
+            self.write_output()
+        finally:
+            self.http2.busy = False
+        return self.request_write() if self.dirty else 0
 
     cdef int resume_input(self) except -1:
         unread, self.unread = self.unread, None
