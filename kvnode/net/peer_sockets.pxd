@@ -21,5 +21,5 @@ cdef class PeerSockets(SocketSet):
 
     @cython.locals(peer=_Peer, queued=bint)
     cpdef bint send(self, member, kind, payload, bint urgent=*)
-    @cython.locals(peer=_Peer, parts=list)
+    @cython.locals(peer=_Peer, message=list, parts=list)
     cpdef list receive(self)

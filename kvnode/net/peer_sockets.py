@@ -44,6 +44,7 @@ from kvnode._core.shared import meters, metrics
 from kvnode.base.clock import monotonic_us, wall_us
 from kvnode.base.errors import ConfigError, DecodeError
 from kvnode.base.limits import ENTRY_BYTES_MAX, KIB, MEMBERS_MAX, MIB
+from kvnode.base.tuples import new_tuple
 from kvnode.net.members import Member, decode_members, encode_members
 from kvnode.net.peer_endpoints import PeerEndpoints, host_to_look_up, with_host
 from kvnode.net.peer_frames import PeerFrame, Ping, Pong
@@ -418,14 +419,17 @@ class PeerSockets(SocketSet):
         """Returns the frames that have arrived and were accepted. Blocking: never."""
         frames = []
         for io, message in self.read():
-            route, *parts = message if io is self.router else (b"", *split_reply(message[0]))
+            if io is self.router:
+                route, parts = message[0], message[1:]
+            else:
+                route, parts = b"", split_reply(message[0])
             if len(parts) > 2:
                 parts = _join(parts)
             header = self.accepted.get(parts[0]) if len(parts) == 2 else None
             if header is None and (header := self._check(route, parts)) is None:
                 continue
-            frames.append(
-                Incoming(header.sender, header.kind, parts[1], route, header.sender_format))
+            fields = header.sender, header.kind, parts[1], route, header.sender_format
+            frames.append(new_tuple(Incoming, fields))
             if (peer := self._peers.get(header.sender)) is not None:
                 metrics.PEER_RECEIVED_BYTES.add(len(parts[0]) + len(parts[1]), peer.series)
         if self.woken:

@@ -26,6 +26,7 @@ from kvnode._core.bytes.buf cimport kv_load_u32, kv_load_u64, kv_store_u32, kv_s
 from kvnode.raft.types cimport Message
 
 from kvnode.base.errors import DecodeError
+from kvnode.base.tuples import new_tuple
 from kvnode.raft.configuration import decode_configuration, encode_configuration
 from kvnode.raft.types import ENTRY_CONFIGURATION, MESSAGE_TYPES, Entry, Snapshot
 
@@ -37,8 +38,6 @@ cdef enum:
     ENTRY = 24
     SNAPSHOT_HEAD = 32
 
-# Bypasses the constructor of a named tuple, which is slow Python code.
-cdef object new_tuple = tuple.__new__
 cdef uint32_t ENTRY_TYPE_MAX = ENTRY_CONFIGURATION
 
 

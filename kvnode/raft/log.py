@@ -30,6 +30,7 @@ from dataclasses import dataclass
 
 from kvnode.base.ids import Index, MemberID, Term
 from kvnode.base.limits import MIB
+from kvnode.base.tuples import new_tuple
 from kvnode.raft.config import LogStorage
 from kvnode.raft.configuration import ConfigurationChange, decode_change
 from kvnode.raft.errors import CompactedError, LogLostError
@@ -143,7 +144,7 @@ class RaftLog:
 
     def append_own(self, term: Term, kind: int, data: bytes) -> Index:
         """Append a new entry on the leader and return its index."""
-        self._push(Entry(Index(self.last_index + 1), term, kind, data))
+        self._push(new_tuple(Entry, (self.last_index + 1, term, kind, data)))
         return self.last_index
 
     def _push(self, entry: Entry) -> None:
@@ -236,7 +237,7 @@ class RaftLog:
         if last < first:
             return None
         self.handed_applying = last
-        return Span(Index(first), last, self.term(last))
+        return new_tuple(Span, (first, last, self.term(last)))
 
     def persisted_to(self, number: int) -> PendingWrite | None:
         """Record that all Readies up to `number` are durable. Return the last of them."""

@@ -8,6 +8,7 @@ which checks their term and passes them on by role.
 from contextlib import suppress
 
 from kvnode.base.ids import Index, MemberID, Term
+from kvnode.base.tuples import new_tuple
 from kvnode.raft import election, heartbeats, membership, reads, replication, types
 from kvnode.raft.config import NodeConfig
 from kvnode.raft.configuration import Change, encode_change, first_change
@@ -146,7 +147,7 @@ class Node(Raft):
     def _send_forwarded(self) -> None:
         """Send the queued proposals to the leader, or append them if this member leads by now."""
         for data in self.forwarding:   # one message each, to stay within the peer's size limit
-            entry = Entry(Index(0), Term(0), types.ENTRY_NORMAL, data)
+            entry = new_tuple(Entry, (0, 0, types.ENTRY_NORMAL, data))
             if self.role == LEADER:
                 self._propose_forwarded(entry)
             elif self.leader != NO_MEMBER:

@@ -19,6 +19,7 @@ Invariants:
 """
 
 from kvnode.base.ids import Index, MemberID, Term
+from kvnode.base.tuples import new_tuple
 from kvnode.raft import types
 from kvnode.raft.errors import CompactedError, MessageError
 from kvnode.raft.open_reads import Round
@@ -110,7 +111,7 @@ def finish_rounds(r: Raft) -> None:
 def _answer(
     r: Raft, index: Index, contexts: list[object], remote: list[tuple[MemberID, int]]
 ) -> None:
-    r.reads.answered += [ReadState(context, index) for context in contexts]
+    r.reads.answered += [new_tuple(ReadState, (context, index)) for context in contexts]
     for member, number in remote:
         r.send(Message(
             types.READ_INDEX_RESPONSE, member, r.id, r.term, index,

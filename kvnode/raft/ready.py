@@ -3,6 +3,7 @@
 from dataclasses import dataclass
 
 from kvnode.base.ids import Index, MemberID
+from kvnode.base.tuples import new_tuple
 from kvnode.raft.configuration import Configuration
 from kvnode.raft.log import PendingWrite
 from kvnode.raft.state import Raft
@@ -92,7 +93,7 @@ def _add_changed_state(r: Raft, ready: Ready) -> None:
     if r.term != r.term_handed or r.vote != r.vote_handed or ready.configuration is not None \
             or (ready.entries and log.committed != r.commit_handed):
         r.term_handed, r.vote_handed, r.commit_handed = r.term, r.vote, log.committed
-        ready.hard_state = HardState(r.term, r.vote, log.committed)
+        ready.hard_state = new_tuple(HardState, (r.term, r.vote, log.committed))
     if r.leader != r.leader_handed or r.role != r.role_handed:
         r.leader_handed, r.role_handed = r.leader, r.role
         ready.soft_state = SoftState(r.leader, r.role)

@@ -351,8 +351,8 @@ class Applier:
     def _head(self) -> bytes:
         machine = self.state.machine
         compacted = max(0, machine.compact_revision)
-        return frames.Head(
-            machine.applied_index, machine.revision, compacted, self.opened.generation).encode()
+        return frames.Head.numbers.pack(
+            machine.applied_index, machine.revision, compacted, self.opened.generation)
 
     def wake_gateways(self, bits: int) -> None:
         """Sends the database's position to the gateways that have one of these bits."""

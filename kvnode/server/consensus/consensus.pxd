@@ -10,8 +10,8 @@ from kvnode.server.consensus.entry_path cimport EntryPath
 from kvnode.server.consensus.member_links cimport MemberLinks
 from kvnode.server.consensus.proposals cimport Proposals
 
-cdef int APPEND, PROPOSE, SNAPSHOT
-cdef object LEADER, decode_message
+cdef int APPEND, PROPOSE, SNAPSHOT, _PROPOSE_FRAME, _READ_INDEX
+cdef object LEADER, WAITING, _READ_INDEX_OK, _decode_request, _encode_reply, decode_message
 
 cdef class Consensus:
     cdef public Node node
@@ -23,6 +23,7 @@ cdef class Consensus:
     cdef public object applier, handover, snapshots, disk, liveness, retention, leases, starts
     cdef public object upgrade, membership, integrity, ticks, ticks_per_heartbeat
 
+    @cython.locals(kind=int)
     cpdef on_message(self, message)
     @cython.locals(message=RaftMessage)
     cpdef on_raft_message(self, frame)

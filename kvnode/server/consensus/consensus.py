@@ -20,7 +20,6 @@ import os
 import signal
 import sys
 from math import ceil
-from typing import cast
 
 from kvnode._core.shared import metrics
 from kvnode._core.shared.counters import COMMIT, TERM, WAITING, SharedCounters
@@ -77,6 +76,9 @@ TICK_MS_MAX = 100       # the helpers' constants of time rely on this, whatever 
 SPARES_SECONDS = 1.0
 ABSENT_SECONDS = 5.0
 NARROW_ROUND_SECONDS = 0.003    # longer than a follower's blocking sync (`entry_path.QUICK_US`)
+# Looking these up for each request would be slow.
+_PROPOSE_FRAME, _READ_INDEX, _READ_INDEX_OK = Frame.PROPOSE, Frame.READ_INDEX, Frame.READ_INDEX_OK
+_decode_request, _encode_reply = ReadIndex.numbers.unpack, ReadIndexOk.numbers.pack
 
 
 class Consensus:
@@ -142,14 +144,15 @@ class Consensus:
     def on_message(self, message: Message) -> None:
         """Dispatch a frame from a gateway or the applier."""
         kind, peer = message.kind, message.peer
-        if kind == Frame.PROPOSE:
+        if kind == _PROPOSE_FRAME:
             self.proposals.add(peer, message.payload)
+        elif kind == _READ_INDEX:
+            (number,) = _decode_request(message.payload)
+            self.node.read_index((peer, number))
         elif kind == Frame.APPLIED:
             self.on_applied(Applied.decode(message.payload))
         elif kind == Frame.FETCH:
             self.on_fetch(peer, Fetch.decode(message.payload))
-        elif kind == Frame.READ_INDEX:
-            self.node.read_index((peer, ReadIndex.decode(message.payload).number))
         elif kind == Frame.MEMBERS:
             self.membership.on_table(message.payload)
             self.entries.format = self.membership.table.format_in_force
@@ -316,7 +319,9 @@ class Consensus:
 
     def propose(self) -> None:
         """On a leader, append one entry. Refuse the proposals that the disk has no space for."""
-        if refused := self.disk.take_refused(self.proposals) + self.entries.propose(self.proposals):
+        refused = self.disk.take_refused(self.proposals)
+        refused += self.entries.propose(self.proposals)
+        if refused:
             self.refuse(refused)
         if self.leases.proposed:
             self.leases.note_appended()
@@ -360,8 +365,9 @@ class Consensus:
             if isinstance(context, int):
                 self.leases.on_round(context, index)
             else:
-                peer, number = cast("tuple[Peer, int]", context)
-                self.server.send(peer, Frame.READ_INDEX_OK, ReadIndexOk(number, index).encode())
+                assert isinstance(context, tuple)
+                peer, number = context
+                self.server.send(peer, _READ_INDEX_OK, _encode_reply(number, index))
 
     # --- shutdown -------------------------------------------------------------------------------
 

@@ -23,6 +23,7 @@ if TYPE_CHECKING:
     from kvnode.net.peer_sockets import PeerSockets
 
 PING_SECONDS = 1.0
+_MESSAGE = int(PeerFrame.MESSAGE)       # an enum is slow to look up and to hash
 Handler = Callable[[Incoming], None]
 T = TypeVar("T")
 
@@ -70,7 +71,7 @@ class MemberLinks:
 
     def send_message(self, member: int, payload: bytes, urgent: bool) -> bool:
         """Send an encoded Raft message, like `send`."""
-        return member in self.admitted and self.send(member, PeerFrame.MESSAGE, payload, urgent)
+        return member in self.admitted and self.send(member, _MESSAGE, payload, urgent)
 
     def receive(self) -> None:
         """Dispatch the received frames, and report the members that have exited."""

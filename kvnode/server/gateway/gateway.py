@@ -458,7 +458,8 @@ class Gateway:
                 hit("results")
         elif message.kind == Frame.HEAD:
             self.on_database_changed()
-            if Head.decode(message.payload).generation != self.view.generation:
+            _, _, _, generation = Head.numbers.unpack(message.payload)
+            if generation != self.view.generation:
                 self.view.open()
             self.view.drop_flushed_tables()
             if not self.applier_ready:
