@@ -1,7 +1,8 @@
 """Counts the work of single requests in virtual time, and looks for lost wake-ups.
 
 The counts leave out what the simulator replaces: sockets, HTTP/2 and the disk. A Python call is a
-call of an interpreted function of kvnode. `pytest -s` lists them.
+call of an interpreted function of kvnode, or of a named tuple's constructor.
+`pytest -s` lists them.
 """
 
 from __future__ import annotations
@@ -10,18 +11,24 @@ import sys
 from collections import Counter
 from collections.abc import Iterator
 from contextlib import contextmanager
+from functools import partial
+from itertools import permutations
 from statistics import median_low
+from traceback import walk_stack
 from types import FrameType
 
 import pytest
 
 from kvnode.base.codes import Code
+from kvnode.raft.node import Node
+from kvnode.server.consensus import consensus, entry_path
+from kvnode.server.consensus.entry_path import EntryPath
 from tests.oracle.requests import Put, Range
 from tests.sim.calm import Calm, calm
 from tests.sim.gateway import Gateway
 from tests.sim.links import Net, Server
 from tests.sim.member import Member
-from tests.sim.world import SECOND
+from tests.sim.world import MS, SECOND
 from tests.support import compiled
 
 PUT, READ = Put(b"k", b"v"), Range(b"k")
@@ -31,6 +38,7 @@ SENDS = {Server.send.__code__, Server.arrive.__code__, Net.send.__code__}
 @contextmanager
 def quiet_cluster() -> Iterator[Calm]:
     with calm() as sim:
+        sim.network.long_delays = 0
         sim.wait(2)
         for member in sim.members.values():
             member.consensus.entries.small_bytes = 1000     # the seed may have chosen 0
@@ -48,6 +56,12 @@ def start(member: Member, request: Put | Range) -> list[int]:
     return codes
 
 
+def is_work_of_a_node(frame: FrameType) -> bool:
+    """The simulated links check each frame's header, whereas the real ones remember the result."""
+    modules = [caller.f_globals.get("__name__", "") for caller, _ in walk_stack(frame)]
+    return modules[0].startswith(("kvnode.", "namedtuple_")) and "tests.sim.links" not in modules
+
+
 def count(sim: Calm, member: Member, request: Put | Range) -> tuple[int, Counter[str]]:
     """Returns the frames and the Python calls of all members, until the response arrives."""
     frames = 0
@@ -57,7 +71,7 @@ def count(sim: Calm, member: Member, request: Put | Range) -> tuple[int, Counter
         nonlocal frames
         if event == "call":
             frames += frame.f_code in SENDS
-            if frame.f_globals.get("__name__", "").startswith("kvnode."):
+            if is_work_of_a_node(frame):
                 calls[frame.f_code.co_qualname] += 1
 
     codes, deadline = start(member, request), sim.world.now + SECOND
@@ -72,7 +86,7 @@ def count(sim: Calm, member: Member, request: Put | Range) -> tuple[int, Counter
 
 
 @pytest.mark.parametrize(("sent", "on_leader", "frames", "calls_max"), [
-    (PUT, True, 9, 63), (PUT, False, 11, 82), (READ, True, 4, 28), (READ, False, 4, 29),
+    (PUT, True, 7, 18), (PUT, False, 9, 19), (READ, True, 4, 6), (READ, False, 4, 7),
 ], ids=["put", "put on a follower", "read", "read on a follower"])
 def test_the_work_of_one_request(
     sent: Put | Range, on_leader: bool, frames: int, calls_max: int
@@ -114,6 +128,46 @@ def test_an_unused_follower_learns_of_a_commit_within_10_ms() -> None:
             sim.until(lambda: not any(one.consensus.entries.in_flight for one in sim.others), 1)
             sim.wait(0.01)
             assert [one.node.log.committed for one in sim.others] == [index, index]
+
+
+@pytest.mark.parametrize("pause", [0, 0.006])
+def test_every_member_applies_a_put_within_10_ms_while_more_follow(pause: float) -> None:
+    with quiet_cluster() as sim:
+        writer, lags = sim.others[0], []
+
+        def check(index: int) -> None:
+            lags.append(index - min(one.machine.applied_index for one in sim.members.values()))
+
+        for _ in range(12):
+            count(sim, writer, PUT)
+            sim.world.after(10 * MS, partial(check, writer.machine.applied_index))
+            sim.wait(pause)
+        sim.wait(0.02)
+    assert max(lags) == 0
+
+
+@pytest.mark.parametrize("sent", [PUT, READ], ids=["put", "read"])
+def test_a_client_that_changes_members_waits_for_no_timer(
+    sent: Put | Range, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(consensus, "LAG_SECONDS", 0.5)
+    monkeypatch.setattr(entry_path, "LAG_SECONDS", 0.5)
+    with quiet_cluster() as sim:
+        for one, other in permutations(sim.members.values(), 2):
+            started = sim.world.now
+            count(sim, one, PUT)
+            count(sim, other, sent)
+            assert sim.world.now - started < 20 * MS, "it waited for a timer"
+
+
+@pytest.mark.slow(seconds=3)
+@pytest.mark.parametrize(("owner", "name"), [(EntryPath, "_is_awaited"), (Node, "report_waiting")])
+@pytest.mark.from_source
+def test_a_forgotten_client_is_caught(owner: type, name: str) -> None:
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(owner, name, lambda *_: False)
+        with pytest.raises(AssertionError, match="it waited for a timer"):
+            test_a_client_that_changes_members_waits_for_no_timer(PUT, patch)
 
 
 def test_a_read_waits_for_no_tick_if_the_asked_follower_freezes() -> None:

@@ -77,6 +77,7 @@ class Network:
         self.world = world
         self.loss = 0.0
         self.repeat = 0.0
+        self.long_delays = 0.01     # the part of the messages that take far longer
         self.delay_us = (100, 2 * MS)
         self.slow: dict[object, int] = {}
         self.late: dict[tuple[object, object], int] = {}   # extra delay per link
@@ -98,7 +99,7 @@ class Network:
                 delay += self.slow.get(target, 0)
             if self.late:
                 delay += self.late.get((source, target), 0)
-            if world.chance(0.01):
+            if world.chance(self.long_delays):
                 delay += world.between(0, 3 * SECOND if world.chance(0.1) else 50 * MS)
             self.repeated += time
 

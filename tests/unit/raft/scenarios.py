@@ -22,7 +22,7 @@ SCENARIOS: dict[str, str] = {
         campaign 1 / settle
         propose 1 a / ready 1 / drop 1->3
         deliver 1->2 / ready 2 / persist 2 / deliver 2->1 / ready 1
-        deliver 1->2 / settle-one 2
+        deliver 1->2 / settle-one 2 / drop 1->3
         crash 1 / restart 1 / cut 2 1 / cut 2 3
         tick 3 10 / campaign 3 / settle
         propose 3 b / settle
