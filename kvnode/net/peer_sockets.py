@@ -120,7 +120,8 @@ class _Peer:
         if self._held_bytes < BULK_BYTES:
             io.used = True
             view = memoryview(payload)
-            ends = range(size % PART_BYTES or PART_BYTES, size, PART_BYTES)
+            first_bytes = size % PART_BYTES or PART_BYTES   # all later parts are full
+            ends = range(first_bytes, size, PART_BYTES)
             with contextlib.suppress(zmq.Again):
                 io.socket.send(header, _MORE)
                 for end in ends:
@@ -269,8 +270,10 @@ class PeerSockets(SocketSet):
 
     def set_members(self, urls: Mapping[int, Sequence[str]]) -> None:
         """Connects to these peer URLs, by member id, and disconnects from former members."""
-        self._newcomers = {m: u for m, u in self._newcomers.items()
-                           if urls.get(m) == self._urls.get(m) and m not in self._senders.removed}
+        for member in list(self._newcomers):
+            row_changed = urls.get(member) != self._urls.get(member)
+            if row_changed or member in self._senders.removed:
+                del self._newcomers[member]
         self._urls = urls
         wanted = {m: tuple(u) for m, u in {**urls, **self._newcomers}.items()
                   if m != self.member and u}
@@ -283,8 +286,7 @@ class PeerSockets(SocketSet):
         meters.set_peers(wanted)
         for member, peer_urls in wanted.items():
             if member not in self._peers:
-                peer = _Peer(self._context, member, peer_urls, self._endpoints,
-                                    self._library)
+                peer = _Peer(self._context, member, peer_urls, self._endpoints, self._library)
                 self._peers[member] = peer
                 self.add(peer.urgent)
                 self.add(peer.bulk)
@@ -308,7 +310,9 @@ class PeerSockets(SocketSet):
         except BlockingIOError:
             return
         for peer in self._peers.values():
-            for url, host in () if peer.reached else peer.named.items():
+            if peer.reached:
+                continue
+            for url, host in peer.named.items():
                 answer = self._resolver.last(host)
                 if answer and answer.found:
                     peer.dial(url, answer.found)

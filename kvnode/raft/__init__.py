@@ -37,7 +37,8 @@ takes effect on each member when it is committed there.
 
 A leader saves messages that are rarely needed. If `commit_delayed` stays set for a few
 milliseconds, call `send_commit()`. If `reads.narrow` does, call `send_heartbeats()`. Both only
-shorten a wait, which the next tick would end too.
+shorten a wait, which the next tick would end too. So does `report_waiting(member)`: call it after
+you have proposed something for that follower.
 
 A node starts from the storage, the last durable hard state, configuration and snapshot record, and
 the applied index. A sole voter calls `campaign()` at once. In a new cluster, entry 1 (term 1) of

@@ -55,7 +55,8 @@ def maybe_take(r: Raft) -> Ready | None:
     # The Ready takes over even the empty lists, so that it never changes afterwards.
     r.messages, r.messages_after_persist, reads.answered, r.snapshot_requests = [], [], [], []
     _add_changed_state(r, ready)
-    if entries or ready.hard_state is not None or (ready.messages_after_persist and log.in_flight):
+    awaits_earlier_write = bool(ready.messages_after_persist and log.in_flight)
+    if entries or ready.hard_state is not None or awaits_earlier_write:
         r.ready_number += 1
         ready.needs_persist, ready.number = True, r.ready_number
         log.in_flight.append(
@@ -90,8 +91,9 @@ def _add_changed_state(r: Raft, ready: Ready) -> None:
     if r.configuration_index != r.configuration_handed or ready.snapshot is not None:
         r.configuration_handed = r.configuration_index
         ready.configuration = (r.configuration_index, r.configuration)
-    if r.term != r.term_handed or r.vote != r.vote_handed or ready.configuration is not None \
-            or (ready.entries and log.committed != r.commit_handed):
+    must_save = r.term != r.term_handed or r.vote != r.vote_handed
+    commit_joins_write = bool(ready.entries) and log.committed != r.commit_handed
+    if must_save or commit_joins_write or ready.configuration is not None:
         r.term_handed, r.vote_handed, r.commit_handed = r.term, r.vote, log.committed
         ready.hard_state = new_tuple(HardState, (r.term, r.vote, log.committed))
     if r.leader != r.leader_handed or r.role != r.role_handed:

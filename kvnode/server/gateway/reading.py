@@ -65,7 +65,8 @@ class Reading:
                 self.since = self.turns.loop.time()
                 self.requested = False
                 commit = self.counters.get(COMMIT)
-                self.index = commit & ~SOLE if commit & SOLE else None
+                is_sole_voter = commit & SOLE
+                self.index = (commit & ~SOLE) if is_sole_voter else None
             if self.index is None:
                 if not self.requested:      # also after consensus has restarted
                     self.request_number += 1
