@@ -551,23 +551,13 @@ cdef class Connection:
                 http2.backlog.append(self)
             self.unread = (self.unread or b"") + p[:n]
             self.holder.add(n)
-        elif may_be_ping and last_id == nghttp2_session_get_last_proc_stream_id(self.session):
-            return self.write_at_once()
+        elif may_be_ping and not self.dirty:
+            if nghttp2_session_get_last_proc_stream_id(self.session) == last_id:
+                return self.write_output()       # no call has started, so no turn is needed
         self.reading_us += http2.now() - self.read_us
         http2.accounts.check()
         self.throttle()
         return self.request_write()
-
-    cdef int write_at_once(self) except -1:
-        """Answers input that concerns no call, which saves a turn of the gateway."""
-        if self.dirty:
-            return self.request_write()
-        self.http2.busy = True
-        try:
-            self.write_output()
-        finally:
-            self.http2.busy = False
-        return self.request_write() if self.dirty else 0
 
     cdef int resume_input(self) except -1:
         unread, self.unread = self.unread, None
