@@ -157,8 +157,8 @@ def test_all_members_killed_at_once_and_started_again(cluster: Cluster) -> None:
 
 @pytest.mark.slow(seconds=20)
 def test_proposals_stay_pending_without_a_quorum(cluster: Cluster) -> None:
-    grpc_put(cluster.nodes[0], b"before", b"1")
     alone = cluster.leader()
+    grpc_put(alone, b"before", b"1")
     others = [node for node in cluster.nodes if node is not alone]
     for node in others:
         node.kill()
