@@ -20,7 +20,6 @@ import os
 import signal
 import sys
 from math import ceil
-from typing import cast
 
 from kvnode._core.shared import metrics
 from kvnode._core.shared.counters import COMMIT, TERM, WAITING, SharedCounters
@@ -51,7 +50,7 @@ from kvnode.server.consensus.alarms import SpaceWatch
 from kvnode.server.consensus.applier_link import ApplierLink
 from kvnode.server.consensus.delay import Delay
 from kvnode.server.consensus.disk_monitor import DiskMonitor
-from kvnode.server.consensus.entry_path import EntryPath
+from kvnode.server.consensus.entry_path import LAG_SECONDS, EntryPath
 from kvnode.server.consensus.handover import Handover
 from kvnode.server.consensus.integrity import Integrity
 from kvnode.server.consensus.leasing import LEASE_FRAMES, LeaseKeeper
@@ -76,8 +75,10 @@ FETCH_BYTES = MIB // 8
 TICK_MS_MAX = 100       # the helpers' constants of time rely on this, whatever the flags say
 SPARES_SECONDS = 1.0
 ABSENT_SECONDS = 5.0
-COMMIT_DELAY_SECONDS = 0.008    # below 10 ms even if the loop rounds it up
 NARROW_ROUND_SECONDS = 0.003    # longer than a follower's blocking sync (`entry_path.QUICK_US`)
+# Looking these up for each request would be slow.
+_PROPOSE_FRAME, _READ_INDEX, _READ_INDEX_OK = Frame.PROPOSE, Frame.READ_INDEX, Frame.READ_INDEX_OK
+_decode_request, _encode_reply = ReadIndex.numbers.unpack, ReadIndexOk.numbers.pack
 
 
 class Consensus:
@@ -126,7 +127,7 @@ class Consensus:
         )
         loop.add_source(server, self.receive)
         loop.add(wal.fileno(), self.entries.on_log)
-        self.commit_delay = Delay(loop, COMMIT_DELAY_SECONDS)
+        self.commit_delay = Delay(loop, LAG_SECONDS)
         self.round_delay = Delay(loop, NARROW_ROUND_SECONDS)
         self.ticks = 0
         self.ticks_per_heartbeat = ceil(config.heartbeat_interval / TICK_MS_MAX)
@@ -143,14 +144,15 @@ class Consensus:
     def on_message(self, message: Message) -> None:
         """Dispatch a frame from a gateway or the applier."""
         kind, peer = message.kind, message.peer
-        if kind == Frame.PROPOSE:
+        if kind == _PROPOSE_FRAME:
             self.proposals.add(peer, message.payload)
+        elif kind == _READ_INDEX:
+            (number,) = _decode_request(message.payload)
+            self.node.read_index((peer, number))
         elif kind == Frame.APPLIED:
             self.on_applied(Applied.decode(message.payload))
         elif kind == Frame.FETCH:
             self.on_fetch(peer, Fetch.decode(message.payload))
-        elif kind == Frame.READ_INDEX:
-            self.node.read_index((peer, ReadIndex.decode(message.payload).number))
         elif kind == Frame.MEMBERS:
             self.membership.on_table(message.payload)
             self.entries.format = self.membership.table.format_in_force
@@ -271,6 +273,7 @@ class Consensus:
         if message.type == PROPOSE and self.node.role == LEADER:
             for entry in message.entries:
                 self.proposals.add_forwarded(entry.data)
+            self.entries.forwarders.add(message.sender)
         elif message.type == APPEND and not self.disk.has_ample_space:
             if self.disk.has_room_for(data_bytes(message.entries)):
                 self.node.step(message)
@@ -288,9 +291,12 @@ class Consensus:
         Every put runs this, so it calls a helper only if that has work to do.
         """
         node, entries, proposals = self.node, self.entries, self.proposals
+        entries.helpers_wait = bool(self.leases.appended)
         if self.leases.requests.open:
+            entries.helpers_wait = True
             self.leases.turn()
         if self.membership.requests:
+            entries.helpers_wait = True
             self.membership.turn()
         if proposals.waiting and node.leader:
             if node.role != LEADER:
@@ -313,7 +319,9 @@ class Consensus:
 
     def propose(self) -> None:
         """On a leader, append one entry. Refuse the proposals that the disk has no space for."""
-        if refused := self.disk.take_refused(self.proposals) + self.entries.propose(self.proposals):
+        refused = self.disk.take_refused(self.proposals)
+        refused += self.entries.propose(self.proposals)
+        if refused:
             self.refuse(refused)
         if self.leases.proposed:
             self.leases.note_appended()
@@ -357,8 +365,9 @@ class Consensus:
             if isinstance(context, int):
                 self.leases.on_round(context, index)
             else:
-                peer, number = cast("tuple[Peer, int]", context)
-                self.server.send(peer, Frame.READ_INDEX_OK, ReadIndexOk(number, index).encode())
+                assert isinstance(context, tuple)
+                peer, number = context
+                self.server.send(peer, _READ_INDEX_OK, _encode_reply(number, index))
 
     # --- shutdown -------------------------------------------------------------------------------
 

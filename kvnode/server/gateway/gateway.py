@@ -12,9 +12,9 @@ Invariants:
   1. An incarnation's session is registered before the first write of a client is accepted.
   2. Responses are sent at the end of each turn, after the watch events that precede them.
   3. No client is read while the proposer is overloaded.
-  4. The gateway's bit in WAITING is set before a turn proposes or reads anything, and stays set
-     while a client waits. The applier looks at it after each commit. So the turn's snapshot has
-     that commit, or a HEAD frame follows.
+  4. The gateway's bit in WAITING is set before a turn serves from the database, and stays set
+     while a client waits for it to change. The applier looks at the bit after each commit. So the
+     turn's snapshot has that commit, or a HEAD frame follows.
 """
 
 from __future__ import annotations
@@ -24,6 +24,7 @@ import logging
 import os
 import signal
 import sys
+from functools import partial
 from math import ceil
 from typing import Any
 
@@ -36,7 +37,7 @@ from kvnode._core.gateway.proposer import Proposer
 from kvnode._core.gateway.read_queue import ReadQueue
 from kvnode._core.gateway.responses import OwnResponses, ResponseWriter, ResponseWriters
 from kvnode._core.shared import connection_errors
-from kvnode._core.shared.counters import QUARANTINE, READING, WAITING, SharedCounters
+from kvnode._core.shared.counters import QUARANTINE, READING, WAITING, WRITING, SharedCounters
 from kvnode.base.clock import random_u64
 from kvnode.base.codes import Code, Kind
 from kvnode.base.failpoint import armed, hit
@@ -74,24 +75,15 @@ TICK_SECONDS = 1.0
 BLOCKED_SECONDS = 0.001
 DRAIN_SECONDS = 1.5
 LOG_AGAIN_SECONDS = 30.0
+_READ_INDEX_OK, _RESULTS = Frame.READ_INDEX_OK, Frame.RESULTS    # looking them up is slow
 
 
 class Gateway:
     """One gateway process."""
 
-    session_requested = False
-    quarantined = False
-    is_ready = False
-    stopping = False
-    failed = False
-    applier_ready = False   # the current applier has sent its first HEAD
-    leader_known = False    # the current consensus has sent its first LEADER
-    last_leader = Leader(0, 0)
-    waiting = False         # its bit in WAITING
-    will_flush = False      # a turn is running and has not flushed HTTP/2 yet
-
     def __init__(self, start: Start, loop: asyncio.AbstractEventLoop) -> None:
         config = start.config
+        self.set_initial_state()
         self.start = start
         self.loop = loop
         self.incarnation = random_u64()
@@ -159,6 +151,18 @@ class Gateway:
         if kept and start.number == 0:
             turns.while_serving(lambda: compact_periodically(mode, kept, member))
 
+    def set_initial_state(self) -> None:
+        self.session_requested = False
+        self.quarantined = False
+        self.is_ready = False
+        self.stopping = False
+        self.failed = False
+        self.applier_ready = False      # the current applier has sent its first HEAD
+        self.leader_known = False       # the current consensus has sent its first LEADER
+        self.last_leader = Leader(0, 0)
+        self.waiting = False            # its bit in WAITING
+        self.will_flush = False         # a turn is running and has not flushed HTTP/2 yet
+
     def create_queues(self) -> None:
         """Create the compiled parts that hold requests and responses."""
         start, config = self.start, self.start.config
@@ -189,7 +193,8 @@ class Gateway:
         self.writers.add(grpc)
         self.availability = Availability(self.counters, cluster, self.proposer, self.http2)
         self.proposals = OpenProposals(
-            self.proposer, grpc, self.consensus, cluster, turns, self.start.layout.member
+            self.proposer, grpc, self.consensus, cluster, turns, self.start.layout.member,
+            partial(self.counters.set_bit, WRITING, self.start.number),
         )
         self.reading = Reading(self.reads, self.view, self.counters, self.consensus, cluster, turns)
         self.view.reading.append(self.reads.lowest_reading)
@@ -288,9 +293,6 @@ class Gateway:
         """
         view, requests, proposer = self.view, self.requests, self.proposer
         self.will_flush = True
-        if not self.waiting:
-            self.set_waiting(True)
-            self.on_database_changed()      # it may have, without a HEAD frame
         while events := self.native.conns.take_events():
             self.admin.on_events(events)
         if self.admin.waiting and self.admin.turn():
@@ -298,6 +300,9 @@ class Gateway:
         while requests.pending and requests.deliver():
             pass
         self.proposals.send_queued()
+        if not self.waiting:
+            self.set_waiting(True)
+            self.on_database_changed()      # it may have, without a HEAD frame
         if self.quarantined != bool(self.counters.get(QUARANTINE)):
             self.update_quarantine()
         if self.quarantined:
@@ -323,9 +328,10 @@ class Gateway:
             hit("flushed")
 
     def has_waiting_clients(self) -> bool:
-        """Return whether the next commit may let this gateway send something."""
+        """Return whether any commit may let this gateway send something. A write needs only its
+        own commit, which brings a RESULTS frame."""
         return bool(
-            self.proposals.open or self.reads.reads_waiting or not self.watching.watches.idle
+            self.reads.reads_waiting or not self.watching.watches.idle
             or self.keep_alives.calls.open_count or len(self.compactions)
         )
 
@@ -389,7 +395,7 @@ class Gateway:
 
     def on_consensus(self, message: Message) -> None:
         kind, payload = message.kind, message.payload
-        if kind == Frame.READ_INDEX_OK:
+        if kind == _READ_INDEX_OK:
             self.reading.on_read_index(payload)
         elif kind == Frame.REFUSED:
             self.proposals.on_refused(payload)
@@ -435,7 +441,7 @@ class Gateway:
         self.turns.soon()
 
     def on_applier(self, message: Message) -> None:
-        if message.kind == Frame.RESULTS:
+        if message.kind == _RESULTS:
             self.will_flush = True      # the link runs a turn after its frames
             self.on_database_changed()
             self.proposals.on_results(message.payload)
@@ -452,7 +458,8 @@ class Gateway:
                 hit("results")
         elif message.kind == Frame.HEAD:
             self.on_database_changed()
-            if Head.decode(message.payload).generation != self.view.generation:
+            _, _, _, generation = Head.numbers.unpack(message.payload)
+            if generation != self.view.generation:
                 self.view.open()
             self.view.drop_flushed_tables()
             if not self.applier_ready:

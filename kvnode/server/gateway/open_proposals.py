@@ -24,6 +24,7 @@ Invariants:
 from __future__ import annotations
 
 import logging
+from collections.abc import Callable
 from dataclasses import dataclass, field
 
 from kvnode._core.gateway.proposer import Proposer
@@ -45,9 +46,10 @@ FULL_SECONDS = 0.2
 OVERDUE = Backoff(2.0, 8.0)   # once the window is full, a lost proposal blocks all later ones
 STUCK_SECONDS = 1.0
 MOVING_SECONDS = 10.0      # with no result for this long, clients had better try another member
+_PROPOSE = Frame.PROPOSE
 
 
-@dataclass(slots=True)
+@dataclass(eq=False, repr=False)
 class Proposal:
     batch: bytes
     created_at: float
@@ -58,7 +60,7 @@ class Proposal:
     """It was sent more than once, so an earlier copy may have been executed."""
 
 
-@dataclass
+@dataclass(eq=False, repr=False)
 class OpenProposals:
     proposer: Proposer
     clients: ResponseWriter
@@ -68,6 +70,8 @@ class OpenProposals:
     turns: Turns
     disk: str
     """The log's folder, for error messages."""
+    set_writing: Callable[[bool], None]
+    """Tells consensus whether a proposal is open. It must know before it receives one."""
     open: dict[int, Proposal] = field(default_factory=dict)
     progress_at: float = 0.0
     stuck: bool = False
@@ -86,9 +90,10 @@ class OpenProposals:
             now = self.turns.loop.time()
             if not self.open:
                 self.progress_at = now
+                self.set_writing(True)
             self.open[number] = Proposal(batch, now, now)
             if not (armed and hit("proposal")):
-                self.consensus.send(Frame.PROPOSE, batch)
+                self.consensus.send(_PROPOSE, batch)
             if armed:
                 hit("proposed")
 
@@ -104,6 +109,8 @@ class OpenProposals:
     def forget_finished(self) -> None:
         for number in self.proposer.take_finished():
             self.open.pop(number, None)
+            if not self.open:
+                self.set_writing(False)
             if number == self.empty_number:
                 self.empty_number = None
                 for lost in sorted(self.suspects):
@@ -127,7 +134,7 @@ class OpenProposals:
             proposal.repeated = True
             proposal.sent_at = self.turns.loop.time()
             self.last_resent = max(self.last_resent, number)
-            self.consensus.send(Frame.PROPOSE, proposal.batch)
+            self.consensus.send(_PROPOSE, proposal.batch)
 
     def on_refused(self, payload: bytes) -> None:
         """Handle a REFUSED frame: consensus did not accept a proposal because the disk is full.
@@ -197,7 +204,7 @@ class OpenProposals:
             self.suspects = set(self.open)
             self.empty_number, batch = self.proposer.take_empty()
             self.open[self.empty_number] = Proposal(batch, now, now, clients_wait=False)
-            self.consensus.send(Frame.PROPOSE, batch)
+            self.consensus.send(_PROPOSE, batch)
 
     def _why_stuck(self) -> str:
         if not self.cluster.reported_leader:
