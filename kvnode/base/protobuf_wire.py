@@ -1,6 +1,10 @@
 """Writes protobuf's wire format, for code that starts faster without the protobuf library.
 
-`decode_fields` in `_core/codec/messages` reads it.
+`decode_fields` in `_core/codec/messages` reads it, and `MessageType.read` names the result:
+
+    grant = MessageType(TTL=1, ID=2)
+    data = grant.encode(TTL=60)
+    grant.read(decode_fields(data)).integer("TTL")      # 60
 """
 
 from __future__ import annotations
@@ -38,9 +42,8 @@ class MessageType:
 
     def __init__(self, /, **numbers: int) -> None:
         self.numbers = numbers
-        self.names = {number: name for name, number in numbers.items()}
 
-    def encode(self, /, **values: int | bytes | str | Sequence[bytes | str] | None) -> bytes:
+    def encode(self, /, **values: int | bytes | str | Sequence[int | bytes | str] | None) -> bytes:
         """Encodes fields in the order of the arguments. Errors: KeyError for an unknown name.
 
         A nested message is passed encoded, and a repeated field as a list. None, zero and empty
@@ -58,3 +61,43 @@ class MessageType:
             else:
                 fields += [(number, item) for item in value]
         return encode_fields(fields)
+
+    def read(self, fields: Iterable[tuple[int, int | bytes]]) -> NamedFields:
+        """Gives access by name to the (number, value) pairs from `decode_fields`."""
+        return NamedFields(self.numbers, fields)
+
+
+class NamedFields:
+    """A decoded message. Errors: KeyError for a name that its type does not have.
+
+    As in protobuf, an absent field is 0 or empty, the last of several values counts, and a value
+    of the wrong type is skipped. A *string* is bytes, a text or an encoded message.
+    """
+
+    def __init__(self, numbers: dict[str, int], fields: Iterable[tuple[int, int | bytes]]) -> None:
+        self._numbers = numbers
+        self._integers: dict[int, list[int]] = {}
+        self._strings: dict[int, list[bytes]] = {}
+        for number, value in fields:
+            if isinstance(value, int):
+                self._integers.setdefault(number, []).append(value)
+            else:
+                self._strings.setdefault(number, []).append(value)
+
+    def integer(self, name: str) -> int:
+        """Returns the value of a number, a boolean or an enum."""
+        values = self.integers(name)
+        return values[-1] if values else 0
+
+    def string(self, name: str) -> bytes:
+        """Returns the value of any other field."""
+        values = self.strings(name)
+        return values[-1] if values else b""
+
+    def integers(self, name: str) -> list[int]:
+        """Returns the values of a repeated field that is not packed."""
+        return self._integers.get(self._numbers[name], [])
+
+    def strings(self, name: str) -> list[bytes]:
+        """Returns the values of a repeated field."""
+        return self._strings.get(self._numbers[name], [])

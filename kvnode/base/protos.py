@@ -45,6 +45,8 @@ DowngradeRequest = MessageType(action=1, version=2)
 
 # --- rpc.proto: users and roles -------------------------------------------------------------------
 
+AuthEnableRequest = MessageType()
+AuthDisableRequest = MessageType()
 AuthenticateRequest = MessageType(name=1, password=2)
 AuthUserGetRequest = MessageType(name=1)
 AuthUserAddRequest = MessageType(name=1, password=2, options=3, hashedPassword=4)
@@ -67,6 +69,13 @@ Permission = MessageType(permType=1, key=2, range_end=3)
 
 # --- kvnodepb.proto -------------------------------------------------------------------------------
 
+Hello = MessageType(
+    version_min=1, version_max=2, client_name=3, token=4, session=5, want_session=6, user=7,
+    password=8)
+HelloOk = MessageType(
+    version=1, server_version=2, cluster_id=3, member_id=4, session=5, window=6,
+    max_request_bytes=7, credit_bytes=8, max_txn_ops=9, heartbeat_ms=10, leader=11,
+    max_batch_bytes=12, token=13)
 PublishRequest = MessageType(puts=1, deletes=2, revision=3, guards=4, excluded=5, message=6)
 Guard = MessageType(key=1, range_end=2, count=3, allow_new=4)
 KeyPattern = MessageType(parts=1)

@@ -28,12 +28,11 @@ from pathlib import Path
 from typing import Any
 
 from kvnode._core.bytes.crc32c import crc32c
-from kvnode._core.codec.messages import decode_fields
 from kvnode._core.etcd_files.bolt_reader import BoltReader
 from kvnode.base.errors import CallerError, CorruptionError
 from kvnode.base.protobuf_wire import MessageType
 from kvnode.etcd_files.buckets import decode_member, read_members
-from kvnode.etcd_files.wal import Entry, read_log, split
+from kvnode.etcd_files.wal import Entry, read_log, read_message
 from kvnode.net.members import Member
 from kvnode.state.members import MemberTable
 
@@ -60,7 +59,7 @@ class Members:
     def table(self) -> MemberTable:
         return MemberTable.of(self.rows.values())._replace(removed=frozenset(self.removed))
 
-    def set_roles(self, voters: Iterable[object], learners: Iterable[object]) -> None:
+    def set_roles(self, voters: Iterable[int], learners: Iterable[int]) -> None:
         """Applies Raft's configuration. After a restore, it may name none of these members."""
         is_learner = dict.fromkeys(learners, True) | dict.fromkeys(voters, False)
         self.rows = {number: row._replace(learner=is_learner.get(number, row.learner))
@@ -81,16 +80,20 @@ class Members:
 
     def _publish(self, entry: Entry) -> None:
         """Applies a v2 request that names a member."""
-        _, strings = split(entry.data, _V2_REQUEST)
-        path = _ATTRIBUTES.fullmatch(strings["path"]) if strings["method"] == b"PUT" else None
+        fields = read_message(entry.data, _V2_REQUEST)
+        if fields.string("method") != b"PUT":
+            return
+        path = _ATTRIBUTES.fullmatch(fields.string("path"))
         if path and (known := self.rows.get(int(path[1], 16))):
-            row = _member_of(known.id, strings["value"])
+            row = _member_of(known.id, fields.string("value"))
             self.rows[row.id] = known._replace(name=row.name, client_urls=row.client_urls)
 
     def _change(self, entry: Entry, ever_added: set[int] | None) -> None:
         """Applies a raftpb.ConfChange."""
-        numbers, strings = split(entry.data, _CONF_CHANGE)
-        number, kind, context = numbers["node_id"], numbers["type"], strings["context"]
+        fields = read_message(entry.data, _CONF_CHANGE)
+        number = fields.integer("node_id")
+        kind = fields.integer("type")
+        context = fields.string("context")
         known = self.rows.get(number)
         if kind == _REMOVE:
             if self.rows.pop(number, None):
@@ -167,13 +170,13 @@ def _children(node: Any, *path: str) -> dict[str, Any]:
 
 
 def _read_snapshot(path: Path) -> Members:
-    numbers, outer = split(path.read_bytes(), _SNAPSHOT_FILE)
-    if crc32c(outer["data"]) != numbers["crc"]:
+    outer = read_message(path.read_bytes(), _SNAPSHOT_FILE)
+    if crc32c(outer.string("data")) != outer.integer("crc"):
         raise CorruptionError("the snapshot is damaged", str(path))
-    _, snapshot = split(outer["data"], _RAFT_SNAPSHOT)
+    snapshot = read_message(outer.string("data"), _RAFT_SNAPSHOT)
     members = Members()
     try:
-        root = json.loads(snapshot["data"])["Root"]
+        root = json.loads(snapshot.string("data"))["Root"]
         for name, node in _children(root, "0", "members").items():
             row = _member_of(int(name, 16), *(one["Value"] for one in _children(node).values()))
             members.rows[row.id] = row
@@ -181,9 +184,7 @@ def _read_snapshot(path: Path) -> Members:
             members.removed.add(_member_of(int(name, 16)).id)
     except _MALFORMED as error:
         raise CorruptionError(f"the v2 store is malformed ({error})", str(path)) from None
-    _, metadata = split(snapshot["metadata"], _SNAPSHOT_METADATA)
-    roles = decode_fields(metadata["conf_state"], CorruptionError)
-    members.set_roles(
-        voters=[id for number, id in roles if number == _CONF_STATE.numbers["voters"]],
-        learners=[id for number, id in roles if number == _CONF_STATE.numbers["learners"]])
+    metadata = read_message(snapshot.string("metadata"), _SNAPSHOT_METADATA)
+    roles = read_message(metadata.string("conf_state"), _CONF_STATE)
+    members.set_roles(roles.integers("voters"), roles.integers("learners"))
     return members

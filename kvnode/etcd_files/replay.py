@@ -23,7 +23,7 @@ from kvnode.base.errors import CorruptionError
 from kvnode.base.limits import RESTORED_COUNTER_MAX
 from kvnode.base.protobuf_wire import MessageType
 from kvnode.etcd_files.buckets import check_record
-from kvnode.etcd_files.wal import Entry, split
+from kvnode.etcd_files.wal import Entry, read_message
 from kvnode.proto import auth_pb2 as authpb
 from kvnode.proto import kvnodepb_pb2 as kvnodepb
 
@@ -88,13 +88,15 @@ def _groups(store: Store, entry: Entry) -> list[dict[str, Any]]:
     wanted = [(KINDS[number], found[number])]
     if KINDS[number] in _UNCHECKED:
         return [{"requests": wanted}]
-    numbers, strings = split(found.get(_HEADER, b""), _REQUEST_HEADER)
+    fields = read_message(found.get(_HEADER, b""), _REQUEST_HEADER)
     user = 0
-    if name := strings["username"]:
+    if name := fields.string("username"):
         with ReadTxn(store) as txn:
             epoch = int.from_bytes((txn.get(TREE_META, b"rev") or b"")[8:16], "little")
             user = int.from_bytes((txn.get(TREE_AUTH, b"u" + name) or b"")[:4], "little")
-        if epoch & 1 and (not user or (number < _ADMIN and numbers["auth_revision"] < epoch >> 1)):
+        auth_enabled = epoch & 1
+        has_old_revision = number < _ADMIN and fields.integer("auth_revision") < epoch >> 1
+        if auth_enabled and (not user or has_old_revision):
             return []       # etcd refuses a deleted user or an old auth revision
     return [{
         "session": _SESSION, "sequence": entry.position, "lowest": entry.position, "user": user,

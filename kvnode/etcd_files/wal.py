@@ -23,7 +23,6 @@ Invariants:
 from __future__ import annotations
 
 import re
-from collections import defaultdict
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
 from itertools import pairwise
@@ -33,7 +32,7 @@ from typing import NamedTuple
 from kvnode._core.bytes.crc32c import crc32c
 from kvnode._core.codec.messages import decode_fields
 from kvnode.base.errors import CorruptionError
-from kvnode.base.protobuf_wire import MessageType
+from kvnode.base.protobuf_wire import MessageType, NamedFields
 
 _NAME = re.compile(r"([0-9a-f]{16})-([0-9a-f]{16})\.wal")
 _SECTOR_BYTES = 512
@@ -47,22 +46,9 @@ _CONTENTS = {
 """The data of each type of record that we read."""
 
 
-def split(message: bytes, message_type: MessageType) -> tuple[dict[str, int], dict[str, bytes]]:
-    """Returns a message's integer fields and its bytes fields, each by name.
-
-    Missing fields read as 0 or b"", and the last occurrence wins. Errors: CorruptionError.
-    """
-    numbers: dict[str, int] = defaultdict(int)
-    strings: dict[str, bytes] = defaultdict(bytes)
-    for number, value in decode_fields(message, CorruptionError):
-        name = message_type.names.get(number)
-        if name is None:
-            continue
-        if isinstance(value, int):
-            numbers[name] = value
-        else:
-            strings[name] = value
-    return numbers, strings
+def read_message(data: bytes, message_type: MessageType) -> NamedFields:
+    """Decodes a message from one of etcd's files. Errors: CorruptionError."""
+    return message_type.read(decode_fields(data, CorruptionError))
 
 
 class _Segment(NamedTuple):
@@ -140,22 +126,23 @@ def _read_segment(
         crc = sum_
         if kind not in _CONTENTS:
             continue
-        numbers, strings = split(data, _CONTENTS[kind])
+        fields = read_message(data, _CONTENTS[kind])
         if kind == _METADATA:
-            log.member, log.cluster = numbers["node_id"], numbers["cluster_id"]
+            log.member, log.cluster = fields.integer("node_id"), fields.integer("cluster_id")
         elif kind == _SNAPSHOT:
-            if numbers["index"] <= after:
-                log.note_snapshot(numbers["index"], numbers["term"])
-        elif (index := numbers["index"]) > after:
+            if fields.integer("index") <= after:
+                log.note_snapshot(fields.integer("index"), fields.integer("term"))
+        elif (index := fields.integer("index")) > after:
             place = index - after - 1
             if place > len(log.entries):
                 raise CorruptionError(f"entries before {index} are missing", str(path))
             del log.entries[place:]
-            entry = Entry(index, numbers["term"], numbers["type"], strings["data"])
+            entry = Entry(
+                index, fields.integer("term"), fields.integer("type"), fields.string("data"))
             log.entries.append(entry if wanted(entry) else entry._replace(data=b""))
         else:
             log.entries.clear()      # invariant 1 also holds for an entry that is already applied
-            log.terms[index] = numbers["term"]
+            log.terms[index] = fields.integer("term")
     return crc
 
 
@@ -175,8 +162,10 @@ def _records(path: Path, crc: int, last: bool) -> Iterator[tuple[int, bytes, int
         try:
             if end + padding > len(content):
                 raise CorruptionError("the record is truncated", str(path), at)
-            numbers, strings = split(record, _RECORD)
-            kind, sum_, data = numbers["type"], numbers["crc"], strings["data"]
+            fields = read_message(record, _RECORD)
+            kind = fields.integer("type")
+            sum_ = fields.integer("crc")
+            data = fields.string("data")
             if kind == _CRC:
                 if crc and sum_ != crc:
                     raise CorruptionError("the segment does not follow the previous one", str(path))

@@ -21,34 +21,17 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 from enum import IntEnum
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 from kvnode._core.codec.messages import decode_fields
 from kvnode.base.errors import DecodeError
 from kvnode.base.limits import NAME_BYTES_MAX
-from kvnode.base.protobuf_wire import encode_fields
+from kvnode.base.protobuf_wire import MessageType
 
-_Value = TypeVar("_Value", int, bytes)
-
-
-class _TableField(IntEnum):
-    MEMBERS = 1
-    REMOVED = 2
-    FORMAT = 3
-    AUTHOR = 4
-
-
-class _MemberField(IntEnum):
-    ID = 1
-    NAME = 2
-    PEER_URLS = 3
-    CLIENT_URLS = 4
-    LEARNER = 5
-    ZMQ_URLS = 1000
-    PROMOTE = 1001
-    INCARNATION = 1002
-    FORMAT = 1003
-    VERSION = 1004
+_TABLE = MessageType(members=1, removed=2, format=3, author=4)
+_MEMBER = MessageType(
+    id=1, name=2, peer_urls=3, client_urls=4, learner=5,
+    zmq_urls=1000, promote=1001, incarnation=1002, format=1003, version=1004)
 
 
 class MemberOp(IntEnum):
@@ -90,21 +73,17 @@ def encode_members(
     members: Iterable[Member], removed: Iterable[int] = (), format: int = 0, author: bytes = b""
 ) -> bytes:
     """Encodes a member table."""
-    return _encode_unless_empty(
-        *((_TableField.MEMBERS, _encode_member(member)) for member in sorted(members)),
-        *((_TableField.REMOVED, member_id) for member_id in sorted(removed)),
-        (_TableField.FORMAT, format),
-        (_TableField.AUTHOR, author),
-    )
+    rows = [_encode_member(member) for member in sorted(members)]
+    return _TABLE.encode(members=rows, removed=sorted(removed), format=format, author=author)
 
 
 def decode_table(data: bytes) -> Table:
     """Decodes a member table. Errors: DecodeError."""
-    fields = _Fields(data)
+    fields = _TABLE.read(decode_fields(data))
     return Table(
-        members=[_decode_member(row) for row in fields.repeated(_TableField.MEMBERS, bytes)],
-        removed=frozenset(fields.repeated(_TableField.REMOVED, int)),
-        format=fields.single(_TableField.FORMAT, int),
+        members=[_decode_member(row) for row in fields.strings("members")],
+        removed=frozenset(fields.integers("removed")),
+        format=fields.integer("format"),
     )
 
 
@@ -115,65 +94,41 @@ def decode_members(data: bytes) -> list[Member]:
 
 def decode_author(data: bytes) -> bytes:
     """Returns the author of a request or a change, or b"". Errors: DecodeError."""
-    return _Fields(data).single(_TableField.AUTHOR, bytes)[: 1 + NAME_BYTES_MAX]
+    return _TABLE.read(decode_fields(data)).string("author")[: 1 + NAME_BYTES_MAX]
 
 
 def _encode_member(member: Member) -> bytes:
-    return _encode_unless_empty(
-        (_MemberField.ID, member.id),
-        (_MemberField.NAME, member.name),
-        *((_MemberField.PEER_URLS, url) for url in sorted(member.peer_urls)),
-        *((_MemberField.CLIENT_URLS, url) for url in sorted(member.client_urls)),
-        (_MemberField.LEARNER, member.learner),
-        *((_MemberField.ZMQ_URLS, url) for url in sorted(member.zmq_urls)),
-        (_MemberField.PROMOTE, member.promote),
-        (_MemberField.INCARNATION, member.incarnation),
-        (_MemberField.FORMAT, member.format),
-        (_MemberField.VERSION, member.version),
+    return _MEMBER.encode(
+        id=member.id,
+        name=member.name,
+        peer_urls=sorted(member.peer_urls),
+        client_urls=sorted(member.client_urls),
+        learner=member.learner,
+        zmq_urls=sorted(member.zmq_urls),
+        promote=member.promote,
+        incarnation=member.incarnation,
+        format=member.format,
+        version=member.version,
     )
 
 
 def _decode_member(data: bytes) -> Member:
-    fields = _Fields(data)
+    fields = _MEMBER.read(decode_fields(data))
     try:
         member = Member(
-            id=fields.single(_MemberField.ID, int),
-            name=fields.single(_MemberField.NAME, bytes).decode(),
-            peer_urls=fields.texts(_MemberField.PEER_URLS),
-            client_urls=fields.texts(_MemberField.CLIENT_URLS),
-            learner=bool(fields.single(_MemberField.LEARNER, int)),
-            zmq_urls=fields.texts(_MemberField.ZMQ_URLS),
-            promote=bool(fields.single(_MemberField.PROMOTE, int)),
-            incarnation=fields.single(_MemberField.INCARNATION, int),
-            format=fields.single(_MemberField.FORMAT, int),
-            version=fields.single(_MemberField.VERSION, bytes).decode(),
+            id=fields.integer("id"),
+            name=fields.string("name").decode(),
+            peer_urls=tuple(url.decode() for url in fields.strings("peer_urls")),
+            client_urls=tuple(url.decode() for url in fields.strings("client_urls")),
+            learner=bool(fields.integer("learner")),
+            zmq_urls=tuple(url.decode() for url in fields.strings("zmq_urls")),
+            promote=bool(fields.integer("promote")),
+            incarnation=fields.integer("incarnation"),
+            format=fields.integer("format"),
+            version=fields.string("version").decode(),
         )
     except UnicodeDecodeError as error:
         raise DecodeError("members: a name or URL is not UTF-8") from error
     if not member.id:
         raise DecodeError("members: a member has no id")
     return member
-
-
-def _encode_unless_empty(*fields: tuple[int, int | bytes | str]) -> bytes:
-    return encode_fields((number, value) for number, value in fields if value)
-
-
-class _Fields:
-    """The fields of a protobuf message. A value of the wrong type counts as an unknown field."""
-
-    def __init__(self, data: bytes) -> None:
-        self._by_number: dict[int, list[int | bytes]] = {}
-        for number, value in decode_fields(data):
-            self._by_number.setdefault(number, []).append(value)
-
-    def repeated(self, number: int, kind: type[_Value]) -> list[_Value]:
-        return [value for value in self._by_number.get(number, ()) if isinstance(value, kind)]
-
-    def single(self, number: int, kind: type[_Value]) -> _Value:
-        """As in protobuf, the last value counts, and an absent field is 0 or empty."""
-        values = self.repeated(number, kind)
-        return values[-1] if values else kind()
-
-    def texts(self, number: int) -> tuple[str, ...]:
-        return tuple(value.decode() for value in self.repeated(number, bytes))

@@ -26,9 +26,9 @@ from dataclasses import dataclass, field
 from typing import Any, NamedTuple
 
 from kvnode._core.codec.messages import decode_fields
-from kvnode.base import protocol
+from kvnode.base import protocol, protos
 from kvnode.base.errors import DecodeError
-from kvnode.base.protobuf_wire import encode_fields
+from kvnode.base.protobuf_wire import MessageType
 from kvnode.base.protocol import MAGIC, VERSION, Limit, Opcode
 
 __all__ = ["VERSION", "Opcode"]
@@ -219,32 +219,24 @@ class Joiner:
 
 # --- HELLO ----------------------------------------------------------------------------------------
 
-_HELLO_FIELDS = {number: part.name for number, part in enumerate(protocol.HELLO, 1)}
-_HELLO_OK_FIELDS = {number: part.name for number, part in enumerate(protocol.HELLO_OK, 1)}
-
 
 def encode_hello(hello: Hello) -> bytes:
     """Encodes a HELLO message."""
-    return encode_message(Opcode.HELLO, _encode_body(hello, _HELLO_FIELDS))
+    return encode_message(Opcode.HELLO, protos.Hello.encode(**vars(hello)))
 
 
 def decode_hello_ok(message: bytes) -> HelloOk:
     """Decodes a HELLO_OK message."""
-    return HelloOk(**_decode_body(message, HelloOk(), _HELLO_OK_FIELDS))
+    return HelloOk(**_decode_body(message, HelloOk(), protos.HelloOk))
 
 
-def _encode_body(message: Hello | HelloOk, names: dict[int, str]) -> bytes:
-    fields = ((number, getattr(message, name)) for number, name in names.items())
-    return encode_fields((number, value) for number, value in fields if value)
-
-
-def _decode_body(data: bytes, defaults: Hello | HelloOk, names: dict[int, str]) -> dict[str, Any]:
-    """Returns the fields by name. Skips fields that are unknown or have the wrong type."""
-    fields: dict[str, Any] = {}
-    for number, value in decode_fields(data[HEADER_BYTES:]):
-        default = getattr(defaults, names[number]) if number in names else None
-        if isinstance(default, int) and isinstance(value, int):
-            fields[names[number]] = type(default)(value)    # int or bool
-        elif isinstance(default, str) and isinstance(value, bytes):
-            fields[names[number]] = value.decode("utf-8", "replace")
-    return fields
+def _decode_body(data: bytes, defaults: Hello | HelloOk, kind: MessageType) -> dict[str, Any]:
+    """Returns the fields by name. Each has the type of its default: str, int or bool."""
+    found = kind.read(decode_fields(data[HEADER_BYTES:]))
+    values: dict[str, Any] = {}
+    for name, default in vars(defaults).items():
+        if isinstance(default, str):
+            values[name] = found.string(name).decode("utf-8", "replace")
+        else:
+            values[name] = type(default)(found.integer(name))
+    return values

@@ -19,6 +19,11 @@ ROOT = b"root"
 TOKEN_BYTES = 16        # the size of a token's record
 
 
+def _number_key(record: bytes) -> bytes:
+    """Returns the user's number that a record starts with, in the big-endian form of the keys."""
+    return bytes(reversed(record[:4]))
+
+
 class UserRecords:
     """All records of TREE_AUTH, grouped by kind."""
 
@@ -49,30 +54,31 @@ class UserRecords:
         yield from self._tokens()
 
     def _user(self, name: bytes, value: bytes) -> Iterator[str]:
-        found = decode_fields(value[4:])
-        if (protos.User.numbers["name"], name) not in found:
+        user = protos.User.read(decode_fields(value[4:]))
+        if name not in user.strings("name"):
             yield "the record belongs to another user"
-        if self.of[NUMBER].get(value[3::-1], b"")[4:] != name:
+        if self.of[NUMBER].get(_number_key(value), b"")[4:] != name:
             yield "the user's number does not refer back to this user"
-        for field, role in found:
-            if field == protos.User.numbers["roles"] and role != ROOT and role not in self.of[ROLE]:
+        for role in user.strings("roles"):
+            if role != ROOT and role not in self.of[ROLE]:
                 yield f"the user has the role {role!r}, which is missing"
 
     def _role(self, name: bytes, value: bytes) -> Iterator[str]:
-        found = decode_fields(value)
-        if (protos.Role.numbers["name"], name) not in found:
+        role = protos.Role.read(decode_fields(value))
+        if name not in role.strings("name"):
             yield "the record belongs to another role"
-        for field, permission in found:
-            if (field == protos.Role.numbers["keyPermission"] and isinstance(permission, bytes)
-                    and not dict(decode_fields(permission)).get(protos.Permission.numbers["key"])):
+        for permission in role.strings("keyPermission"):
+            if not protos.Permission.read(decode_fields(permission)).string("key"):
                 yield "a permission has no key"
 
     def _numbers(self) -> Iterator[tuple[bytes, str]]:
         tokens = Counter(key[:4] for key in self.of[OLDEST])
         for number, value in self.of[NUMBER].items():
-            if self.of[USER].get(value[4:], b"")[3::-1] != number:
+            token_count = int.from_bytes(value[:4], "little")
+            name = value[4:]
+            if _number_key(self.of[USER].get(name, b"")) != number:
                 yield NUMBER + number, "a number without its user"
-            if int.from_bytes(value[:4], "little") != tokens[number]:
+            if token_count != tokens[number]:
                 yield NUMBER + number, f"the token count is wrong: {tokens[number]} tokens exist"
             if int.from_bytes(number, "big") >= self.next:
                 yield NUMBER + number, "a number that was not assigned yet"
@@ -80,11 +86,13 @@ class UserRecords:
     def _tokens(self) -> Iterator[tuple[bytes, str]]:
         placed = set()
         for token, value in self.of[TOKEN].items():
-            place = value[3::-1] + value[11:3:-1] + token
+            number = _number_key(value)
+            last_used = bytes(reversed(value[4:12]))
+            place = number + last_used + token
             placed.add(place)
             if len(value) != TOKEN_BYTES or place not in self.of[OLDEST]:
                 yield TOKEN + token, "the token is not in its user's token list"
-            if value[3::-1] not in self.of[NUMBER]:
+            if number not in self.of[NUMBER]:
                 yield TOKEN + token, "the token belongs to no user"
         for place in self.of[OLDEST].keys() - placed:
             yield OLDEST + place, "a token in a user's list is missing"

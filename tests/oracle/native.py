@@ -5,12 +5,11 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 from typing import NamedTuple
 
+from kvnode.base import protos
 from kvnode.base.errors import DecodeError
 from kvnode.base.protocol import Opcode
 from kvnode.net.native import (
     _CREDIT,
-    _HELLO_FIELDS,
-    _HELLO_OK_FIELDS,
     _U32,
     HEADER_BYTES,
     ITEM,
@@ -19,7 +18,6 @@ from kvnode.net.native import (
     Hello,
     HelloOk,
     _decode_body,
-    _encode_body,
     encode_message,
 )
 
@@ -68,9 +66,9 @@ def encode_credit(credit_bytes: int) -> bytes:
 
 def decode_hello(message: bytes) -> Hello:
     """Decodes a HELLO message."""
-    return Hello(**_decode_body(message, Hello(), _HELLO_FIELDS))
+    return Hello(**_decode_body(message, Hello(), protos.Hello))
 
 
 def encode_hello_ok(hello_ok: HelloOk) -> bytes:
     """Encodes a HELLO_OK message."""
-    return encode_message(Opcode.HELLO_OK, _encode_body(hello_ok, _HELLO_OK_FIELDS))
+    return encode_message(Opcode.HELLO_OK, protos.HelloOk.encode(**vars(hello_ok)))

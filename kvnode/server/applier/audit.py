@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import logging
 from contextlib import suppress
+from typing import NamedTuple
 
 from kvnode._core.codec.messages import decode_fields
 from kvnode.base import protos
@@ -17,6 +18,7 @@ from kvnode.base.authors import ADDRESS, CERTIFICATE, USER
 from kvnode.base.codes import USER_NODE, Kind
 from kvnode.base.errors import DecodeError
 from kvnode.base.log_text import log_text
+from kvnode.base.protobuf_wire import MessageType, NamedFields
 from kvnode.net.members import Member, decode_author
 from kvnode.state.members import MemberTable
 
@@ -25,41 +27,58 @@ log = logging.getLogger("applier")
 _AUTHOR_KINDS = {USER: "user", CERTIFICATE: "certificate", ADDRESS: "unverified address"}
 _AUTOMATIC = {"author": "kvnode", "author-kind": "automatic"}
 _ACCESS = {0: "READ", 1: "WRITE", 2: "READWRITE"}
-_LINES: dict[int, tuple[str, ...]] = {
-    Kind.COMPACT: ("compacted the history",),
-    Kind.AUTH_ENABLE: ("enabled authentication",),
-    Kind.AUTH_DISABLE: ("disabled authentication",),
-    Kind.USER_ADD: ("added a user", "user-name"),
-    Kind.USER_DELETE: ("deleted a user", "user-name"),
-    Kind.USER_CHANGE_PASSWORD: ("changed a password of a user", "user-name"),
-    Kind.USER_GRANT_ROLE: ("granted a role to a user", "user-name", "role-name"),
-    Kind.USER_REVOKE_ROLE: ("revoked a role from a user", "user-name", "role-name"),
-    Kind.ROLE_ADD: ("created a role", "role-name"),
-    Kind.ROLE_DELETE: ("deleted a role", "role-name"),
-    Kind.ROLE_GRANT_PERMISSION: ("granted a permission to a role", "role-name"),
-    Kind.ROLE_REVOKE_PERMISSION: (
-        "revoked a permission from a role", "role-name", "key", "range-end"),
+
+
+class _Line(NamedTuple):
+    message: str
+    request: MessageType
+    labels: dict[str, str]      # for each field of the request that is logged, its name in the log
+
+
+_KEY_RANGE = {"key": "key", "range_end": "range-end"}
+_LINES: dict[int, _Line] = {
+    Kind.COMPACT: _Line("compacted the history", protos.CompactionRequest, {}),
+    Kind.AUTH_ENABLE: _Line("enabled authentication", protos.AuthEnableRequest, {}),
+    Kind.AUTH_DISABLE: _Line("disabled authentication", protos.AuthDisableRequest, {}),
+    Kind.USER_ADD: _Line("added a user", protos.AuthUserAddRequest, {"name": "user-name"}),
+    Kind.USER_DELETE: _Line("deleted a user", protos.AuthUserDeleteRequest, {"name": "user-name"}),
+    Kind.USER_CHANGE_PASSWORD: _Line(
+        "changed a password of a user", protos.AuthUserChangePasswordRequest,
+        {"name": "user-name"}),
+    Kind.USER_GRANT_ROLE: _Line(
+        "granted a role to a user", protos.AuthUserGrantRoleRequest,
+        {"user": "user-name", "role": "role-name"}),
+    Kind.USER_REVOKE_ROLE: _Line(
+        "revoked a role from a user", protos.AuthUserRevokeRoleRequest,
+        {"name": "user-name", "role": "role-name"}),
+    Kind.ROLE_ADD: _Line("created a role", protos.AuthRoleAddRequest, {"name": "role-name"}),
+    Kind.ROLE_DELETE: _Line("deleted a role", protos.AuthRoleDeleteRequest, {"role": "role-name"}),
+    Kind.ROLE_GRANT_PERMISSION: _Line(
+        "granted a permission to a role", protos.AuthRoleGrantPermissionRequest,
+        {"name": "role-name"}),
+    Kind.ROLE_REVOKE_PERMISSION: _Line(
+        "revoked a permission from a role", protos.AuthRoleRevokePermissionRequest,
+        {"role": "role-name", **_KEY_RANGE}),
 }
-"""The message, and the names of the request's first fields."""
 
 Fields = dict[str, object]
 
 
 def log_request(index: int, kind: int, body: bytes, user: int, name: bytes, origin: bytes) -> None:
     """Logs one of `Machine.audited`. `origin` is the author of the client's connection."""
-    message, *names = _LINES[kind]
+    line = _LINES[kind]
     fields: Fields = {}
     with suppress(DecodeError):     # a line must never stop the applier
-        parts = decode_fields(body)
-        fields |= _texts(parts, dict(enumerate(names, 1)))
+        request = line.request.read(decode_fields(body))
+        fields |= _texts(request, line.labels)
         if kind == Kind.COMPACT:
-            fields["revision"] = _number(parts, protos.CompactionRequest.numbers["revision"])
+            fields["revision"] = request.integer("revision")
         elif kind == Kind.ROLE_GRANT_PERMISSION:
-            fields |= _permission_fields(parts)
+            fields |= _permission_fields(request)
     fields |= _AUTOMATIC if user == USER_NODE else _author_fields(USER + name if name else origin)
     if name and origin:
         fields["via"] = log_text(origin[1:])
-    log.info(message, extra={"fields": fields | {"index": index}})
+    log.info(line.message, extra={"fields": fields | {"index": index}})
 
 
 def log_members(index: int, old: MemberTable, new: MemberTable, context: bytes) -> None:
@@ -95,22 +114,13 @@ def _author_fields(author: bytes) -> Fields:
             "author-kind": _AUTHOR_KINDS.get(author[:1], "unknown")}
 
 
-def _texts(parts: list[tuple[int, int | bytes]], names: dict[int, str]) -> Fields:
-    return {names[number]: log_text(value) for number, value in parts
-            if number in names and isinstance(value, bytes)}
+def _texts(message: NamedFields, labels: dict[str, str]) -> Fields:
+    return {label: log_text(message.string(name))
+            for name, label in labels.items() if message.strings(name)}
 
 
-def _permission_fields(request: list[tuple[int, int | bytes]]) -> Fields:
+def _permission_fields(request: NamedFields) -> Fields:
     """As in protobuf, a permission that is given several times is merged."""
-    wanted = protos.AuthRoleGrantPermissionRequest.numbers["perm"]
-    permission = decode_fields(b"".join(
-        value for number, value in request if number == wanted and isinstance(value, bytes)))
-    numbers = protos.Permission.numbers
-    return {"permission": _ACCESS.get(_number(permission, numbers["permType"]), "unknown"),
-            **_texts(permission, {numbers["key"]: "key", numbers["range_end"]: "range-end"})}
-
-
-def _number(parts: list[tuple[int, int | bytes]], wanted: int) -> int:
-    """Returns an integer field. As in protobuf, the last one counts."""
-    return next((value for number, value in reversed(parts)
-                 if number == wanted and isinstance(value, int)), 0)
+    permission = protos.Permission.read(decode_fields(b"".join(request.strings("perm"))))
+    access = _ACCESS.get(permission.integer("permType"), "unknown")
+    return {"permission": access, **_texts(permission, _KEY_RANGE)}

@@ -2,8 +2,9 @@
 
 import pytest
 
+from kvnode._core.codec.messages import decode_fields
 from kvnode.base import protos
-from kvnode.base.protobuf_wire import MessageType
+from kvnode.base.protobuf_wire import MessageType, encode_fields
 from kvnode.proto import auth_pb2, kvnodepb_pb2, rpc_pb2
 
 
@@ -29,3 +30,14 @@ def test_every_kind_of_value() -> None:
 def test_a_wrong_name_fails_even_without_a_value() -> None:
     with pytest.raises(KeyError):
         protos.LeaseGrantRequest.encode(ttl=0)
+
+
+def test_reading_agrees_with_protobuf_on_repeated_mistyped_and_absent_fields() -> None:
+    data = encode_fields([(3, 7), (3, 8), (3, b"x"), (2, b"a"), (2, 5), (2, b""), (99, 1)])
+    ours = protos.PublishRequest.read(decode_fields(data))
+    theirs = kvnodepb_pb2.PublishRequest.FromString(data)
+    assert ours.integer("revision") == theirs.revision == 8
+    assert ours.strings("deletes") == list(theirs.deletes) == [b"a", b""]
+    assert ours.string("message") == b""
+    with pytest.raises(KeyError):
+        ours.string("reason")
