@@ -21,6 +21,7 @@ from __future__ import annotations
 import logging
 from collections.abc import Callable
 from dataclasses import dataclass, field
+from enum import Enum, auto
 from functools import partial
 
 from kvnode._core.shared import metrics
@@ -61,6 +62,18 @@ def retire(loop: Loop, retired: Retired, then: Callable[[], None] = lambda: None
     loop.after(POLL_SECONDS, poll)
 
 
+class Phase(Enum):
+    """The steps of a defragmentation, in their order. A failure leads back to IDLE."""
+
+    IDLE = auto()
+    FREEING = auto()        # the copy does not fit yet (invariant 8); usually skipped
+    FLUSHING = auto()       # the memtable is being written (invariant 4)
+    COPYING = auto()        # the copier is running
+    CATCHING_UP = auto()    # the log is being applied to the copy
+    FINISHING = auto()      # the same, but writes wait, so that this round is the last
+    RETIRING = auto()       # the copy is in use; new requests wait until the old file is deleted
+
+
 @dataclass
 class Defragmenter:
     """Runs one defragmentation at a time. Requests that arrive during it share its result."""
@@ -72,16 +85,15 @@ class Defragmenter:
     on_switched: Callable[[], None]
     is_freeing: Callable[[], bool]
     waiting: list[Callable[[Code, bytes], None]] = field(default_factory=list)
-    flush: object = None            # identifies the flush that the copy is waiting for
-    builder: GenerationBuilder | None = None
-    new: OpenState | None = None     # the copy, while it is catching up
-    retiring: bool = False          # the previous generation is not deleted yet
+    phase: Phase = Phase.IDLE
+    attempt: int = 0                # counts the flushes that were requested
+    builder: GenerationBuilder | None = None    # from COPYING to FINISHING
+    new: OpenState | None = None    # the copy, in CATCHING_UP and FINISHING
     started_us: int = 0
     debt: Debt = field(default_factory=partial(Debt, ALLOWANCE_BYTES))
     copied_bytes: int = 0           # the part of the copy that has paid the debt
     copied_at: float = 0.0
     fetching_to: int = 0            # the last index of the latest FETCH
-    finishing: bool = False         # the copy lacks only the writes since that FETCH
     reclaim_at: float = 0.0
 
     def charge(self, log_bytes: int) -> None:
@@ -99,32 +111,31 @@ class Defragmenter:
             self.debt.pay(paid)
         elif self.new.opened.flusher.hangs():
             self.debt.clear()
-            self.finishing = False
-        return self.finishing or self.debt.is_due
+            self.phase = Phase.CATCHING_UP
+        return self.phase is Phase.FINISHING or self.debt.is_due
 
     def request(self, done: Callable[[Code, bytes], None]) -> None:
         """Calls `done(code, text)` when a compact copy is in use or the attempt has failed."""
         self.waiting.append(done)
-        if len(self.waiting) == 1 and not self.retiring:
+        if self.phase is Phase.IDLE:
             self._start_next()
 
     def reclaim_space(self) -> None:
         """Starts a defragmentation if invariant 7 allows it and the copy fits."""
+        if self.phase is not Phase.IDLE or self.is_freeing() or self.loop.now < self.reclaim_at:
+            return
         database = self.state.opened.flusher.database
         space = database.space
         used = self.state.machine.used_bytes()
-        if (
-            not (self.waiting or self.retiring or self.is_freeing())
-            and self.loop.now >= self.reclaim_at
-            and space.free() < 2 * space.reserve and space.fits(used)
-            and database.reusable_bytes() > max(used, space.reserve // 2)
-        ):
+        is_nearly_full = space.free() < 2 * space.reserve
+        gain_min = max(used, space.reserve // 2)
+        if is_nearly_full and space.fits(used) and database.reusable_bytes() > gain_min:
             log.info("the disk is nearly full, so the database is defragmented")
             self.reclaim_at = self.loop.now + RECLAIM_SECONDS
             self.request(lambda code, text: None)
 
     def _start_next(self) -> None:
-        self.retiring = False
+        self.phase = Phase.IDLE
         flusher = self.state.opened.flusher
         flusher.retiring_bytes = 0
         if not self.waiting:
@@ -133,24 +144,27 @@ class Defragmenter:
             self._finish(Code.NO_SPACE, str(flusher.disk_full or "the disk is full"))
             return
         if self.is_freeing() and not flusher.database.space.fits(self.state.machine.used_bytes()):
+            self.phase = Phase.FREEING
             self.loop.after(POLL_SECONDS, self._start_next)
             return
         self.started_us = self.loop.clock_us()
         metrics.DEFRAG_RUNNING.set(1)
-        self.flush = object()
-        flusher.request(partial(self._on_flushed, self.flush))
+        self.phase = Phase.FLUSHING
+        self.attempt += 1
+        flusher.request(partial(self._on_flushed, self.attempt))
 
-    def _on_flushed(self, flush: object) -> None:
-        if flush is not self.flush:
-            return
-        self.flush = None
+    def _on_flushed(self, attempt: int) -> None:
+        if self.phase is not Phase.FLUSHING or attempt != self.attempt:
+            return      # that attempt was abandoned
         try:
             self.builder = self.new_builder(self.state.opened, COPY_BYTES_PER_SECOND)
         except (DiskError, OSError) as error:
             code = Code.NO_SPACE if isinstance(error, DiskError) else Code.UNAVAILABLE
             self._finish(code, str(error))
             return
-        self.copied_bytes, self.copied_at = 0, self.loop.now
+        self.phase = Phase.COPYING
+        self.copied_bytes = 0
+        self.copied_at = self.loop.now
         self.loop.add(self.builder.fileno(), self._on_copied)
         hit("defrag-copy")
 
@@ -167,6 +181,7 @@ class Defragmenter:
             return
         hit("defrag-copied")
         self.new = OpenState(opened, self.state.load_machine)
+        self.phase = Phase.CATCHING_UP
         self.debt.clear()       # what the copier did ahead does not help the copy to catch up
         self.catch_up()
 
@@ -206,7 +221,7 @@ class Defragmenter:
                 self.debt.pay(sum(len(data) for _, _, data in batch))
                 last_index, _, _ = batch[-1]
                 if last_index >= self.fetching_to:
-                    self.finishing = True
+                    self.phase = Phase.FINISHING
             hit("defrag-caught")
         self.catch_up()
 
@@ -234,28 +249,29 @@ class Defragmenter:
             self.abandon(str(error), Code.NO_SPACE)
             return
         hit("defrag-switched")
-        self.retiring = True
         self.state.opened.flusher.retiring_bytes = old_bytes
         self.state.machine = new.machine
         self.on_switched()
         log.info("defragmented", extra={"fields": fields})
         metrics.DEFRAG_TIME.observe((self.loop.clock_us() - self.started_us) * 1000)
-        self._finish(Code.OK, "")
+        self._finish(Code.OK, "", next_phase=Phase.RETIRING)
 
     def abandon(self, why: str, code: Code = Code.UNAVAILABLE) -> None:
-        """Cancels a running build."""
+        """Cancels a running build. Requests that wait for a build to start keep waiting."""
+        if self.phase in (Phase.IDLE, Phase.FREEING, Phase.RETIRING):
+            return
         if self.builder is not None:
-            if self.new is None:
+            if self.phase is Phase.COPYING:
                 self.loop.remove(self.builder.fileno())
             self.new = None
             self.builder.abandon()
-        if self.builder is not None or self.flush is not None:
-            self._finish(code, why)
+        self._finish(code, why)
 
-    def _finish(self, code: Code, text: str) -> None:
-        self.flush = self.builder = self.new = None
-        self.finishing = False
+    def _finish(self, code: Code, text: str, next_phase: Phase = Phase.IDLE) -> None:
+        self.phase = next_phase
+        self.builder = self.new = None
         self.debt.clear()
         metrics.DEFRAG_RUNNING.set(0)
         while self.waiting:
-            self.waiting.pop(0)(code, text.encode())
+            done = self.waiting.pop(0)
+            done(code, text.encode())

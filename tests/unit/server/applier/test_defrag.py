@@ -15,7 +15,7 @@ import pytest
 from kvnode.base.codes import Code
 from kvnode.net.frames import SnapshotMade
 from kvnode.raft.codec import encode_entries
-from kvnode.server.applier.defrag import Defragmenter
+from kvnode.server.applier.defrag import Defragmenter, Phase
 from kvnode.server.applier.open_state import MustWaitError, OpenState
 from kvnode.server.applier.snapshots import SnapshotCopier
 from kvnode.server.loop import Loop
@@ -105,7 +105,8 @@ def test_a_full_disk_ends_the_build_but_not_the_applier(step: str) -> None:
     new.opened.flusher.disk_full = full if step == "flush" else None
     new.apply.side_effect = builder.switch.side_effect = full
     defrag = Defragmenter(
-        state, Mock(now=0.0), Mock(), Mock(), Mock(), bool, [done], builder=builder, new=new)
+        state, Mock(now=0.0), Mock(), Mock(), Mock(), bool, [done], Phase.CATCHING_UP,
+        builder=builder, new=new)
     if step == "large entry":
         defrag.new.entries_max = None
         defrag.on_fetched(encode_entries([(6, 1, 0, b"")]))
@@ -136,12 +137,13 @@ def test_the_copy_takes_only_the_entries_that_follow_it() -> None:
     state.machine.applied_index, new.machine.applied_index = 7, 5
     new.opened.flusher.disk_full, new.apply.side_effect = None, MustWaitError
     defrag = Defragmenter(
-        state, Mock(now=0.0), Mock(), Mock(), Mock(), bool, [done], builder=builder, new=new)
+        state, Mock(now=0.0), Mock(), Mock(), Mock(), bool, [done], Phase.CATCHING_UP,
+        builder=builder, new=new)
     for index in (5, 7):
         defrag.on_fetched(encode_entries([(index, 1, 0, b"")]))
     new.apply.assert_not_called()
     defrag.on_fetched(encode_entries([(6, 1, 0, b"")]))
-    assert not defrag.finishing and not done.called, "the entry has to be repeated"
+    assert defrag.phase is Phase.CATCHING_UP and not done.called, "the entry has to be repeated"
     defrag.on_fetched(b"")      # the log was cut
     defrag.on_fetched(encode_entries([(6, 1, 0, b"")]))
     assert done.call_args.args[0] == Code.UNAVAILABLE
