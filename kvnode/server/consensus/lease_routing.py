@@ -39,10 +39,10 @@ class LeaseRequest:
     kind: int
     query: LeaseQuery
     number: int = 0             # assigned by the member that forwards it
-    round: int | None = None    # its quorum round: None before it starts, 0 when it is done
-    need: int = 0               # the round's read index, which the lease table must reach
-    waits: bool = False         # it is waiting for a lease checkpoint
-    sent_to: int = 0
+    round: int | None = None    # its quorum round, once that has started
+    read_index: int | None = None   # the round's result, which the lease table must reach
+    waits_for_checkpoint: bool = False
+    sent_to: int = 0            # the leader to which it was forwarded
     sent_at: float = 0.0
 
     @property
@@ -92,7 +92,8 @@ class LeaseRequests:
         for request in self.open:
             if leader and (request.sent_to != leader or now - request.sent_at >= RETRY_SECONDS):
                 if not request.number:
-                    request.number = self.last_number = self.last_number + 1
+                    self.last_number += 1
+                    request.number = self.last_number
                 request.sent_to, request.sent_at = leader, now
                 forwarded = Forwarded(request.number, request.kind, request.query.encode())
                 self.send(leader, PeerFrame.LEASE_REQUEST, forwarded)

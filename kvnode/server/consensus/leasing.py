@@ -117,9 +117,8 @@ class LeaseKeeper:
     def on_round(self, context: int, index: int) -> None:
         """Finish a quorum round. Its requests then wait until the table has reached `index`."""
         for request in self.requests.open:
-            if request.round == context:
-                request.round = 0
-                request.need = index
+            if request.round == context and request.read_index is None:
+                request.read_index = index
         self.loop.turn_within(0)
 
     def on_role(self) -> None:
@@ -200,7 +199,7 @@ class LeaseKeeper:
             self.proposals.keep(lambda _, batch: id(batch) not in self.proposed)
             self.proposed.clear()
         for request in self.requests.open:
-            request.round = None
+            request.round = request.read_index = None
 
     # --- turns ----------------------------------------------------------------------------------
 
@@ -243,14 +242,16 @@ class LeaseKeeper:
         new_round = False
         answered: set[LeaseRequest] = set()
         for request in self.requests.open:
-            if request.round is None and not sole:
-                request.round = self.next_round
-                new_round = True
-            if not sole and request.round:
-                continue        # a quorum has yet to confirm that this member leads
-            if not sole and request.need > applied:
-                self.loop.turn_within(POLL_SECONDS)
-            elif complete and self._answer(request):
+            if not sole:
+                if request.round is None:
+                    request.round = self.next_round
+                    new_round = True
+                if request.read_index is None:
+                    continue        # a quorum has yet to confirm that this member leads
+                if request.read_index > applied:
+                    self.loop.turn_within(POLL_SECONDS)
+                    continue
+            if complete and self._answer(request):
                 answered.add(request)
         if new_round:
             self.node.read_index(self.next_round)
@@ -263,9 +264,10 @@ class LeaseKeeper:
         now = self.loop.clock_us()
         lessor, ids = self.lessor, request.query.ids
         if request.kind == Frame.KEEP_ALIVE:
-            values, needs_checkpoint = lessor.renew(ids, now, count=not request.waits)
+            is_first_attempt = not request.waits_for_checkpoint
+            values, needs_checkpoint = lessor.renew(ids, now, count=is_first_attempt)
             if needs_checkpoint:
-                request.waits = True
+                request.waits_for_checkpoint = True
                 work = lessor.clearing(ids)
                 if work is not None:
                     self._propose(work)
