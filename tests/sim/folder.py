@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING
 
 from kvnode._core.storage.store_txn import TREE_COUNT
 from kvnode.storage.snapshot.file_format import FileName
+from kvnode.storage.snapshot.receive import Begun, Event, Finished, Written
 from tests.ext.memory_store import MemStore
 from tests.sim.links import INCOMING
 from tests.sim.world import MS
@@ -112,13 +113,13 @@ class Incoming:
 
     def __init__(self, folder: Folder) -> None:
         self.folder = folder
-        self.events: list[tuple[object, ...]] = []
+        self.events: list[Event] = []
         self.jobs: list[Callable[[], None]] = []
 
     def fileno(self) -> int:
         return INCOMING
 
-    def poll(self) -> list[tuple[object, ...]]:
+    def poll(self) -> list[Event]:
         events, self.events = self.events, []
         return events
 
@@ -147,7 +148,7 @@ class Incoming:
             if name != folder.name:
                 folder.empty()
                 folder.name = name
-            self.events.append(("opened", name, len(folder.data), folder.complete))
+            self.events.append(Begun(name, len(folder.data), folder.complete))
 
         self._put(job)
 
@@ -158,7 +159,7 @@ class Incoming:
             folder.data += data
             if folder.world.chance(0.3):
                 folder.durable = len(folder.data)
-            self.events.append(("written", folder.name, len(folder.data)))
+            self.events.append(Written(folder.name, len(folder.data)))
 
         self._put(job)
 
@@ -167,7 +168,7 @@ class Incoming:
             folder = self.folder
             assert folder.name is not None and len(folder.data) == folder.name.size
             folder.durable, folder.complete = len(folder.data), True
-            self.events.append(("finished", folder.name))
+            self.events.append(Finished(folder.name))
 
         self._put(job)
 

@@ -22,7 +22,8 @@ import logging
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass
 from enum import Enum, auto
-from typing import TYPE_CHECKING, NamedTuple, cast
+from itertools import pairwise
+from typing import TYPE_CHECKING, NamedTuple
 
 from kvnode._core.shared import connection_errors, metrics
 from kvnode._core.shared.counters import APPLIED, SharedCounters
@@ -48,13 +49,13 @@ from kvnode.server.consensus.snapshot_transfer import (
     Sender,
 )
 from kvnode.storage.snapshot.file_format import FileName, generation_name
+from kvnode.storage.snapshot.receive import Begun, Broken, Finished, IncomingThread, Written
 
 if TYPE_CHECKING:
     from kvnode.server.loop import Loop
     from kvnode.server.process import Start
     from kvnode.storage.log.log import Log
     from kvnode.storage.snapshot.folder import SnapshotFolder
-    from kvnode.storage.snapshot.receive import IncomingThread
     from kvnode.storage.snapshot.send import OutgoingFile
 
 log = logging.getLogger("consensus")
@@ -402,33 +403,28 @@ class SnapshotTransfers:
         """Handle the results of the disk thread."""
         assert self.thread is not None and self.receiver is not None
         events = self.thread.poll()
-        for at, (what, name, *rest) in enumerate(events):
-            name = cast(FileName, name)
-            if what == "opened":
-                self.receiving.end_all(good=False)   # this file replaces any earlier one
-                received, is_complete = cast(tuple[int, bool], rest)
-                if not is_complete:
-                    self.receiving.start(self.receiver.sender)
-                acks = self.receiver.on_opened(name, received, is_complete)
-                connection_errors.log.info(
-                    "receiving a snapshot",
-                    extra={"fields": {"index": name.index, "bytes": name.size, "here": received}},
-                )
-            elif what == "written":
-                (received,) = cast(tuple[int], rest)
-                acks = self.receiver.on_written(name, received)
-                if at + 1 < len(events) and events[at + 1][:2] == (what, name):
-                    continue   # the next acknowledgement covers this one
-            elif what == "finished":
-                self.receiving.end_all(good=True)
-                acks = self.receiver.on_finished(name)
-                log.info("a snapshot was received, verified and synced",
-                         extra={"fields": {"index": name.index, "bytes": name.size}})
-            else:
-                self.receiving.end_all(good=False)
-                acks = self.receiver.on_broken(name)
-                (why,) = rest
-                connection_errors.log.error("a snapshot could not be received: %s", why)
+        for event, following in pairwise([*events, None]):
+            match event:
+                case Begun(name, received, is_complete):
+                    self.receiving.end_all(good=False)   # this file replaces any earlier one
+                    if not is_complete:
+                        self.receiving.start(self.receiver.sender)
+                    acks = self.receiver.on_opened(name, received, is_complete)
+                    fields = {"index": name.index, "bytes": name.size, "here": received}
+                    connection_errors.log.info("receiving a snapshot", extra={"fields": fields})
+                case Written(name, received):
+                    acks = self.receiver.on_written(name, received)
+                    if isinstance(following, Written) and following.name == name:
+                        continue   # the next acknowledgement covers this one
+                case Finished(name):
+                    self.receiving.end_all(good=True)
+                    acks = self.receiver.on_finished(name)
+                    log.info("a snapshot was received, verified and synced",
+                             extra={"fields": {"index": name.index, "bytes": name.size}})
+                case Broken(name, why):
+                    self.receiving.end_all(good=False)
+                    acks = self.receiver.on_broken(name)
+                    connection_errors.log.error("a snapshot could not be received: %s", why)
             self.send_acks(acks)
 
     def send_acks(self, acks: list[Response]) -> None:

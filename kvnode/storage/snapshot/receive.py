@@ -27,6 +27,7 @@ from collections.abc import Callable
 from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import closing, suppress
 from pathlib import Path
+from typing import NamedTuple
 
 from kvnode._core.bytes.crc32c import crc32c
 from kvnode._core.shared import metrics
@@ -56,7 +57,36 @@ UNSYNCED_BYTES_MAX = 128 * MIB   # reached when the disk is slower than the netw
 SYNC_SECONDS = 1.0               # bounds what a restart loses on a slow link
 READ_BYTES = MIB // 2
 
-Event = tuple[object, ...]
+
+class Begun(NamedTuple):
+    """The file is open. An earlier transfer may have left a part of it, or all."""
+
+    name: FileName
+    received: int
+    is_complete: bool
+
+
+class Written(NamedTuple):
+    """The file has `received` bytes now."""
+
+    name: FileName
+    received: int
+
+
+class Finished(NamedTuple):
+    """The file is complete, verified and durable."""
+
+    name: FileName
+
+
+class Broken(NamedTuple):
+    """The file could not be stored or is damaged, and was removed."""
+
+    name: FileName
+    why: str
+
+
+Event = Begun | Written | Finished | Broken
 
 
 class IncomingFolder:
@@ -78,8 +108,8 @@ class IncomingFolder:
 
     def open(self) -> None:
         """Resumes this file or starts it from the beginning. Removes the folders of other files."""
-        progress = files.read_numbers(self.path / RECEIVED)
-        resume = progress[:-1] == [self.name.file, self.name.size]
+        *file_and_size, durable = files.read_numbers(self.path / RECEIVED) or [0]
+        resume = file_and_size == [self.name.file, self.name.size]
         for folder in folders(self.root):
             if folder != self.path or not resume:
                 remove_folder(folder)
@@ -93,7 +123,7 @@ class IncomingFolder:
             self.received, self.complete = self.name.size, True
             return
         self._fd = private(self.path / DATA, os.O_RDWR | os.O_CREAT)
-        self._durable = min(progress[-1] if resume else 0, os.fstat(self._fd).st_size)
+        self._durable = min(durable if resume else 0, os.fstat(self._fd).st_size)
         self.received = self._durable
         os.ftruncate(self._fd, self.received)
         if DiskSpace(str(self.root)).low():     # A flush that waits for space would take it.
@@ -140,7 +170,7 @@ class IncomingFolder:
         hit("snapshot-checked")
         with closing(LmdbStore(self.path, map_bytes(0), create=False)) as store:
             saved = seal(store, self.path)
-        if (saved.index, saved.term) != self.name[:2]:
+        if (saved.index, saved.term) != (self.name.index, self.name.term):
             files.remove_durably(self.path / FLUSHED)
             text = f"the snapshot holds index {saved.index}, term {saved.term}, unlike its name"
             raise CorruptionError(text, str(self.path))
@@ -153,9 +183,11 @@ class IncomingFolder:
     def _check(self) -> Tail:
         """Reads the file back and compares it with its tail."""
         tail = decode_tail(os.pread(self._fd, TAIL_BYTES, self.received - TAIL_BYTES))
-        expected = (*self.name[:2], self.cluster, self.name.file, self.received - TAIL_BYTES)
-        if tail[1:] != expected:
-            raise CorruptionError(f"snapshot of {tail[1:]}, not {expected}", str(self.path))
+        name = self.name
+        found = (tail.index, tail.term, tail.cluster, tail.file, tail.map_bytes)
+        expected = (name.index, name.term, self.cluster, name.file, self.received - TAIL_BYTES)
+        if found != expected:
+            raise CorruptionError(f"snapshot of {found}, not {expected}", str(self.path))
         crc = at = 0
         while at < tail.map_bytes:
             data = os.pread(self._fd, min(READ_BYTES, tail.map_bytes - at), at)
@@ -195,8 +227,7 @@ def remove_obsolete(root: Path, applied: int) -> int:
 class IncomingThread(Worker[Event]):
     """Runs an IncomingFolder in a thread, for the receiver in server/consensus/snapshot_transfer.
 
-    `fileno` is readable when `poll` has events: ("opened", name, received, complete),
-    ("written", name, received), ("finished", name) or ("broken", name, text).
+    `fileno` is readable when `poll` has events.
     """
 
     def __init__(self, root: Path, cluster: int) -> None:
@@ -210,7 +241,7 @@ class IncomingThread(Worker[Event]):
         events = []
         while event := self.collect():
             if isinstance(event, Exception):
-                raise event    # a bug: disk errors arrive as "broken"
+                raise event    # a bug: disk errors arrive as Broken
             events.append(event)
         return events
 
@@ -219,7 +250,7 @@ class IncomingThread(Worker[Event]):
 
         def job(folder: IncomingFolder) -> Event:
             folder.open()
-            return "opened", name, folder.received, folder.complete
+            return Begun(name, folder.received, folder.complete)
 
         self.submit(lambda: self._use(IncomingFolder(self.root, self.cluster, name)))
         self.submit(lambda: self._on_folder(job))
@@ -229,7 +260,7 @@ class IncomingThread(Worker[Event]):
 
         def job(folder: IncomingFolder) -> Event:
             folder.write(offset, data)
-            return "written", folder.name, folder.received
+            return Written(folder.name, folder.received)
 
         self.submit(lambda: self._on_folder(job))
 
@@ -238,7 +269,7 @@ class IncomingThread(Worker[Event]):
 
         def job(folder: IncomingFolder) -> Event:
             folder.finish()
-            return "finished", folder.name
+            return Finished(folder.name)
 
         self.submit(lambda: self._on_folder(job))
 
@@ -278,4 +309,4 @@ class IncomingThread(Worker[Event]):
             self._use(None)
             with suppress(OSError):
                 remove_folder(folder.path)
-            return "broken", folder.name, str(error)
+            return Broken(folder.name, str(error))

@@ -30,8 +30,13 @@ from kvnode.storage.snapshot import receive as env_incoming
 from kvnode.storage.snapshot.file_format import TAIL_BYTES, FileName, decode_tail
 from kvnode.storage.snapshot.folder import SnapshotFolder
 from kvnode.storage.snapshot.receive import (
+    Begun,
+    Broken,
+    Event,
+    Finished,
     IncomingFolder,
     IncomingThread,
+    Written,
     folders,
     remove_obsolete,
 )
@@ -292,8 +297,8 @@ def test_a_snapshot_is_named_after_what_was_copied(tmp_path: Path) -> None:
     opened.close()
 
 
-def wait_events(thread: IncomingThread, count: int) -> list[tuple[object, ...]]:
-    out: list[tuple[object, ...]] = []
+def wait_events(thread: IncomingThread, count: int) -> list[Event]:
+    out: list[Event] = []
     while len(out) < count:
         assert select.select([thread.fileno()], [], [], 30)[0]
         out += thread.poll()
@@ -311,14 +316,14 @@ def test_incoming_thread_reports_progress(
     thread.write(half, file.read(half, name.size - half))
     thread.finish()
     assert wait_events(thread, 4) == [
-        ("opened", name, 0, False), ("written", name, half), ("written", name, name.size),
-        ("finished", name),
+        Begun(name, 0, False), Written(name, half), Written(name, name.size),
+        Finished(name),
     ]
     thread.begin(name._replace(file=9))
     thread.write(0, b"x" * name.size)
     thread.finish()
     events = wait_events(thread, 3)
-    assert [n[0] for n in events] == ["opened", "written", "broken"]
+    assert [type(event) for event in events] == [Begun, Written, Broken]
     assert not folders(tmp_path)
     thread.begin(name)
     wait_events(thread, 1)
@@ -401,7 +406,7 @@ def test_a_snapshot_with_a_damaged_seal_is_received_again(
     (folder.path / FLUSHED).write_bytes(b"damaged")
     assert not SnapshotFolder(tmp_path, CLUSTER).is_ready(60, 1)
     with closing(IncomingThread(tmp_path, CLUSTER)) as thread:
-        for event in (("broken", file.name, mock.ANY), ("opened", file.name, 0, False)):
+        for event in (Broken(file.name, mock.ANY), Begun(file.name, 0, False)):
             thread.begin(file.name)
             while not (events := thread.poll()):
                 thread.wait_outcome()

@@ -18,7 +18,7 @@ from kvnode.server.consensus.snapshots import SnapshotTransfers
 from kvnode.storage.log.state import LogState
 from kvnode.storage.snapshot.file_format import FileName
 from kvnode.storage.snapshot.folder import SnapshotFolder
-from kvnode.storage.snapshot.receive import IncomingFolder
+from kvnode.storage.snapshot.receive import Begun, Broken, Event, Finished, IncomingFolder
 from tests.support.snapshot_files import CLUSTER, create_snapshot, receive
 
 
@@ -74,9 +74,9 @@ def report_made(transfers: Any) -> None:
     transfers.on_made(SnapshotMade(transfers.making, 60, 1, NAME.size).encode())
 
 
-def report_received(transfers: Any, *outcome: object) -> None:
+def report_received(transfers: Any, outcome: Event) -> None:
     transfers.on_chunk(2, Chunk(*NAME, 0, 0, 0, b""))
-    transfers.thread.poll.return_value = [("opened", NAME, NAME.size, False), outcome]
+    transfers.thread.poll.return_value = [Begun(NAME, NAME.size, False), outcome]
     transfers.on_disk_events()
 
 
@@ -138,11 +138,11 @@ def test_a_deposed_leader_keeps_no_log_for_its_transfers(transfers: Any) -> None
 
 def test_raft_sees_a_snapshot_only_while_its_file_is_whole(transfers: Any) -> None:
     assert not transfers.may_step(OFFER)
-    report_received(transfers, "broken", NAME, "damaged")
+    report_received(transfers, Broken(NAME, "damaged"))
     assert not transfers.may_step(OFFER)
-    report_received(transfers, "finished", NAME._replace(file=6))
+    report_received(transfers, Finished(NAME._replace(file=6)))
     assert not transfers.may_step(OFFER)
-    report_received(transfers, "finished", NAME)
+    report_received(transfers, Finished(NAME))
     assert not transfers.may_step(Mock(snapshot=Mock(index=60, term=2)))
     assert transfers.may_step(OFFER)
     transfers.counters.get.return_value = 60    # the applied index
@@ -158,7 +158,7 @@ def test_raft_sees_a_snapshot_only_while_its_file_is_whole(transfers: Any) -> No
 def test_a_repair_installs_only_a_snapshot_of_the_committed_log(
     transfers: Any, floor: int, committed: int, matches: bool, installs: bool
 ) -> None:
-    report_received(transfers, "finished", NAME)
+    report_received(transfers, Finished(NAME))
     transfers.applier.configure_mock(quarantined=True, floor=floor)
     transfers.node.log = Mock(committed=committed, matches=lambda *_: matches)
     assert transfers.may_step(OFFER)
