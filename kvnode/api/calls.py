@@ -109,7 +109,8 @@ class Reply:
             self.end(body)
         elif code == Code.APPLIED:      # the body has only a header, like this message
             revision = CompactionResponse.FromString(body).header.revision
-            self.finish(Code.APPLIED.status[0], str(AppliedError(revision)))
+            status, _ = Code.APPLIED.status
+            self.finish(status, str(AppliedError(revision)))
         else:
             self.refuse(refusal(code, body.decode(errors="replace")))
 

@@ -27,7 +27,9 @@ def fields_of(member: Member, native: bool = False) -> dict[str, Any]:
         "ID": member.id, "name": member.name, "isLearner": member.learner,
         "peerURLs": member.peer_urls, "clientURLs": member.client_urls,
     }
-    return fields | {"zmqURLs": member.zmq_urls} if native else fields
+    if native:
+        fields["zmqURLs"] = member.zmq_urls
+    return fields
 
 
 def listing(node: Node, native: bool = False) -> dict[str, Any]:

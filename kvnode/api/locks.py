@@ -83,7 +83,15 @@ class Place(NamedTuple):
 
     @property
     def is_first(self) -> bool:
-        return self.txn.responses[1].response_range.kvs[0].create_revision == self.own.rev
+        """Whether the key was the oldest under its name."""
+        _, read_oldest = self.txn.responses
+        return read_oldest.response_range.kvs[0].create_revision == self.own.rev
+
+
+def _existing_key(txn: rpcpb.TxnResponse) -> kvpb.KeyValue:
+    """Return the contender's key from a transaction that has found it, and so has not put it."""
+    read_own, _ = txn.responses
+    return read_own.response_range.kvs[0]
 
 
 class Contender:
@@ -108,7 +116,7 @@ class Contender:
     async def campaign(self, request: electionpb.CampaignRequest) -> electionpb.CampaignResponse:
         """Return once the candidate leads. Campaigning again with a lease updates its value."""
         async with self._contending(request, request.value) as (own, txn):
-            if not txn.succeeded and txn.responses[0].response_range.kvs[0].value != request.value:
+            if not txn.succeeded and _existing_key(txn).value != request.value:
                 await self.proclaim(electionpb.ProclaimRequest(leader=own, value=request.value))
             await self._wait_oldest(own, _NOT_LEADER)
         return electionpb.CampaignResponse(header=txn.header, leader=own)
@@ -199,16 +207,16 @@ class Contender:
         own = electionpb.LeaderKey(name=request.name, key=key, lease=lease)
         put = {"request_put": {"key": key, "value": value, "lease": lease}}
         oldest = {"request_range": _first(request.name)}
-        branches = [put, oldest], [{"request_range": {"key": key}}, oldest]
+        read = {"request_range": {"key": key}}
         while True:
             try:
-                txn = await self._if_created(own, *branches)
+                txn = await self._if_created(own, success=[put, oldest], failure=[read, oldest])
                 break
-            except Refused as refused:      # if only its response is lost, the next finds the key
+            except Refused as refused:
+                # If only the response was lost, the next attempt finds the key.
                 if AppliedError.maybe_of_text(refused.text) is None:
                     raise
-        existing = txn.responses[0].response_range.kvs
-        own.rev = txn.header.revision if txn.succeeded else existing[0].create_revision
+        own.rev = txn.header.revision if txn.succeeded else _existing_key(txn).create_revision
         return Place(own, txn)
 
     async def _puts(self, key: bytes, end: bytes, after: int) -> AsyncGenerator[kvpb.KeyValue]:

@@ -72,7 +72,7 @@ def alarm(node: Node, request: rpcpb.AlarmRequest, reply: Reply) -> None:
 def list_alarms(node: Node, request: rpcpb.AlarmRequest, reply: Reply) -> Message:
     response = rpcpb.AlarmResponse(header=node.header())
     for alarm, member in node.facts().alarms:
-        if request.alarm in (0, alarm):
+        if request.alarm in (rpcpb.NONE, alarm):
             response.alarms.add(memberID=member, alarm=alarm)
     return response
 
@@ -95,7 +95,7 @@ def _header_of(node: Node, result: HashOfKeys) -> rpcpb.ResponseHeader:
 
 def hash_all(node: Node, request: Message, reply: Reply) -> None:
     """Compute a CRC of all stored data. It is comparable between members, but not with etcd."""
-    node.hash_keys(0, True, reply.then(
+    node.hash_keys(revision=0, whole=True, done=reply.then(
         lambda result: rpcpb.HashResponse(header=_header_of(node, result), hash=result.crc)))
 
 
@@ -107,7 +107,7 @@ def hash_kv(node: Node, request: rpcpb.HashKVRequest, reply: Reply) -> None:
             header=_header_of(node, result), hash=result.crc,
             compact_revision=result.compact_revision, hash_revision=result.revision)
 
-    node.hash_keys(request.revision, False, reply.then(respond))
+    node.hash_keys(request.revision, whole=False, done=reply.then(respond))
 
 
 def snapshot(node: Node, request: Message, reply: Reply) -> None:

@@ -25,7 +25,7 @@ from kvnode import __version__
 from kvnode._core.shared import metrics
 from kvnode._core.shared.meters import CONSENSUS, GATEWAY, Histogram, Meter, Metric, Region
 from kvnode.api.node import Facts
-from kvnode.api.service import RPCS
+from kvnode.api.service import RPCS, Rpc
 from kvnode.base import versions
 from kvnode.base.processes import Use
 from kvnode.base.versions import ETCD_CLUSTER_VERSION, ETCD_VERSION
@@ -122,7 +122,9 @@ def _counted(page: Page, meter: Meter, readings: Readings) -> None:
 
 
 def _member(page: Page, readings: Readings) -> None:
-    facts, add, local = readings.facts, page.add, f"{readings.member_id:x}"
+    facts = readings.facts
+    add = page.add
+    local = f"{readings.member_id:x}"
     version = (facts.downgrade or ETCD_CLUSTER_VERSION).rpartition(".")[0]
     add(metrics.CLUSTER_VERSION, 1, cluster_version=version)
     add(metrics.SERVER_VERSION, 1, server_version=ETCD_VERSION)
@@ -141,7 +143,7 @@ def _member(page: Page, readings: Readings) -> None:
     add(metrics.READ_TRANSACTIONS, 1)
     add(metrics.KEYS, readings.keys)
     add(metrics.AUTH_REVISION, facts.auth_revision)
-    add(metrics.DAMAGE, sum("damage" in warning for warning in facts.warnings))
+    add(metrics.DAMAGE, len([warning for warning in facts.warnings if "damage" in warning]))
     add(metrics.DISK_FULL, facts.disk_full)
     add(metrics.QUARANTINED, bool(facts.quarantine))
     add(metrics.LEASES_RENEWED, readings.leases_renewed)
@@ -176,27 +178,37 @@ def _processes(page: Page, use: Use) -> None:
     add(metrics.IP_SENT_BYTES, use.sent_bytes)
 
 
+def _grpc_type(rpc: Rpc) -> str:
+    if rpc.client_streams:
+        return "bidi_stream" if rpc.server_streams else "client_stream"
+    return "server_stream" if rpc.server_streams else "unary"
+
+
 def _grpc(page: Page, gateways: Sequence[Region]) -> None:
     def read(meter: Meter, series: int) -> list[int]:
         return _column_sums(region.read(meter, series) for region in gateways)
+
+    def read_counter(meter: Meter, series: int) -> int:
+        return read(meter, series)[0]
 
     add = page.add
     started: Counter[str] = Counter()
     for path, rpc in sorted(RPCS.items()):
         series = metrics.RPC_SERIES[path]
-        kind = ("unary", "server_stream", "client_stream", "bidi_stream")[
-            rpc.server_streams + 2 * rpc.client_streams]
+        kind = _grpc_type(rpc)
         labels = {"grpc_type": kind, "grpc_service": rpc.service, "grpc_method": rpc.name}
         for meter in (metrics.RPCS_STARTED, metrics.MESSAGES_RECEIVED, metrics.MESSAGES_SENT):
-            add(meter, read(meter, series)[0], **labels)
-        for at, code in enumerate(metrics.GRPC_CODE_NAMES, series * len(metrics.GRPC_CODE_NAMES)):
-            add(metrics.RPCS_HANDLED, read(metrics.RPCS_HANDLED, at)[0], **labels, grpc_code=code)
+            add(meter, read_counter(meter, series), **labels)
+        first_series = series * len(metrics.GRPC_CODE_NAMES)    # each RPC has one for each code
+        for code_series, code in enumerate(metrics.GRPC_CODE_NAMES, first_series):
+            handled = read_counter(metrics.RPCS_HANDLED, code_series)
+            add(metrics.RPCS_HANDLED, handled, **labels, grpc_code=code)
         times = metrics.RPC_TIME
         *counts, total = read(times, series)
         if any(counts):
             page.add_histogram(times, times.bounds, counts, total / times.unit, **labels)
         if rpc.service.startswith(("etcdserverpb.", "v3")):
-            calls = read(metrics.RPCS_STARTED, series)[0]
+            calls = read_counter(metrics.RPCS_STARTED, series)
             started["unary" if kind == "unary" else "stream"] += calls
     for kind, count in started.items():
         if count:
@@ -218,7 +230,8 @@ def render(readings: Readings) -> bytes:
 def count_probe(kind: str, name: str, good: bool) -> None:
     """Count a health check in this process's region. `name` is empty for /health."""
     if not name:
-        (metrics.HEALTH_SUCCESSES if good else metrics.HEALTH_FAILURES).add()
+        counter = metrics.HEALTH_SUCCESSES if good else metrics.HEALTH_FAILURES
+        counter.add()
         return
     results, last = metrics.PROBE_RESULTS, metrics.LAST_PROBE
     results.add(1, results.series(type=kind, name=name, status="success" if good else "error"))

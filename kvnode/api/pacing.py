@@ -29,7 +29,7 @@ def wake_soon(wake: Wake) -> None:
 def _wake_some(loop: asyncio.AbstractEventLoop) -> None:
     waiting = _waiting[loop]
     for _ in range(min(len(waiting), WAKES_PER_TURN)):
-        wake = waiting.popitem(last=False)[0]
+        wake, _ = waiting.popitem(last=False)
         wake()
     if waiting:
         loop.call_soon(_wake_some, loop)

@@ -148,10 +148,12 @@ class Application:
         facts = self.site.facts()
         member = self.site.member_id
         peak = resource.getrusage(resource.RUSAGE_SELF).ru_maxrss << 10
-        resident = int(Path("/proc/self/statm").read_text().split()[1]) * resource.getpagesize()
+        _, resident_pages, *_ = Path("/proc/self/statm").read_text().split()
+        resident = int(resident_pages) * resource.getpagesize()
+        descriptors_max, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
         values = {
             "cmdline": self.site.command,
-            "file_descriptor_limit": resource.getrlimit(resource.RLIMIT_NOFILE)[0],
+            "file_descriptor_limit": descriptors_max,
             "memstats": {"Sys": peak, "Alloc": resident},
             "raft.status": {
                 "id": f"{member:x}",

@@ -82,7 +82,9 @@ class Connection(asyncio.Protocol):
         self.draining = False
         """The next response is the last."""
         self.ended = False
+        """No more input is parsed: the connection is closing, or has become a WebSocket."""
         self.in_headers = False
+        """A part of a request's headers has arrived, and the timer for the rest is running."""
         self.timer: asyncio.TimerHandle | None = None
         self.stall_timer: asyncio.TimerHandle | None = None
         self.writable = asyncio.Event()
@@ -105,7 +107,7 @@ class Connection(asyncio.Protocol):
         self.ended = True
         self.connections.discard(self)
         self.holder.close()
-        self._set_timer()
+        self._cancel_timer()
         self.resume_writing()
         if self.exchange is not None:
             self.exchange.disconnect()
@@ -200,24 +202,29 @@ class Connection(asyncio.Protocol):
                 assert exchange is not None
                 exchange.complete = True
                 if not exchange.responded:
-                    self._count_pipelined(len(self.reader.trailing_data[0]))
+                    self._count_pipelined(len(self._unparsed()))
                 exchange.changed.set()
             else:
-                if exchange is None and not self.in_headers and self.reader.trailing_data[0]:
+                if exchange is None and not self.in_headers and self._unparsed():
                     self.in_headers = True
                     self._set_timer(limits.HTTP_HEADER_SECONDS, lambda: self.refuse(408))
                 return
 
+    def _unparsed(self) -> bytes:
+        """Return the input that the parser holds and has not consumed yet."""
+        data, _ = self.reader.trailing_data
+        return data
+
     def _count_header_lines(self) -> None:
-        """Refuse too many before they are parsed, because each takes hundreds of bytes then."""
-        head = _BLANK_LINE.split(self.reader.trailing_data[0], 1)[0]
+        """Refuse too many header lines early, because a parsed one takes hundreds of bytes."""
+        head = _BLANK_LINE.split(self._unparsed(), maxsplit=1)[0]
         if head.count(b"\n") > limits.HTTP_HEADER_LINES_MAX:
             raise h11.RemoteProtocolError("too many headers", 431)
 
     def _next(self) -> bool:
         """Prepare for the next request. Return whether there is more input to parse."""
         self.exchange = None
-        pipelined, _ = self.reader.trailing_data
+        pipelined = self._unparsed()
         self.reader = h11.Connection(h11.SERVER, limits.HTTP_HEADER_BYTES_MAX)
         self.charge(len(pipelined))
         self._feed(pipelined)
@@ -235,7 +242,7 @@ class Connection(asyncio.Protocol):
     def _on_request(self, request: h11.Request) -> None:
         """Check a request's headers and start the application. Raises h11.RemoteProtocolError."""
         self.in_headers = False
-        self._set_timer()
+        self._cancel_timer()
         metrics.HTTP_REQUESTS.add()
         version = request.http_version
         target = request.target
@@ -245,10 +252,9 @@ class Connection(asyncio.Protocol):
         size = len(target) + sum(len(name) + len(value) + 4 for name, value in headers)
         if size > limits.HTTP_HEADER_BYTES_MAX:
             raise h11.RemoteProtocolError("headers too large", 431)
-        fields: dict[bytes, bytes] = {}
-        for name, value in headers:
-            fields[name] = fields[name] + b"," + value if name in fields else value
-        http10, chunked = version == b"1.0", b"transfer-encoding" in fields
+        fields = _by_name(headers)
+        http10 = version == b"1.0"
+        chunked = b"transfer-encoding" in fields
         if fields.get(b"expect") and b"100-continue" not in _tokens(fields[b"expect"]):
             raise h11.RemoteProtocolError("unknown expectation", 417)
         if chunked and http10:
@@ -266,7 +272,7 @@ class Connection(asyncio.Protocol):
         scope.update(client=self.peer, holder=self.holder)
         if b"websocket" in upgrade and target.startswith(b"/v3"):
             if request.method == b"GET" and not http10:
-                if self.reader.trailing_data[0] or length or chunked:
+                if self._unparsed() or length or chunked:
                     raise h11.RemoteProtocolError("data before the end of the handshake", 400)
                 self.ended = True
                 self.transport.pause_reading()
@@ -313,11 +319,15 @@ class Connection(asyncio.Protocol):
 
     # --- closing --------------------------------------------------------------------------------
 
-    def _set_timer(self, seconds: float = 0.0, then: Callable[[], None] | None = None) -> None:
-        """Replace the connection's timer, or just cancel it if `then` is None."""
+    def _cancel_timer(self) -> None:
         if self.timer is not None:
             self.timer.cancel()
-        self.timer = None if then is None else self.loop.call_later(
+            self.timer = None
+
+    def _set_timer(self, seconds: float, then: Callable[[], None]) -> None:
+        """Replace the connection's only timer."""
+        self._cancel_timer()
+        self.timer = self.loop.call_later(
             seconds, connection_errors.guarded(then, self.transport.abort))
 
     def refuse(self, status: int) -> None:
@@ -337,7 +347,7 @@ class Connection(asyncio.Protocol):
         if self.ended:
             return
         self.ended = True
-        self._set_timer()
+        self._cancel_timer()
         if unread and not self.eof and self.transport.can_write_eof():
             self.transport.write_eof()
             self.transport.resume_reading()
@@ -359,12 +369,12 @@ class Exchange:
         self.expects = expects
         """The client is waiting for `100 Continue` before it sends the body."""
         self.body = bytearray()
-        self.complete = False
-        self.body_delivered = False
-        self.head: Message | None = None
-        self.started = False
+        self.complete = False           # the whole request has arrived
+        self.body_delivered = False     # the application has received all of it
+        self.head: Message | None = None    # the status and headers of the response
+        self.started = False            # they have been sent
         self.chunked = False
-        self.responded = False
+        self.responded = False          # the whole response has been sent
         self.disconnected = False
         self.changed = asyncio.Event()
 
@@ -450,10 +460,22 @@ class Exchange:
             self.keep_alive = False
         if self.chunked:
             headers[b"transfer-encoding"] = b"chunked"
-        if self.keep_alive == self.http10:      # only if it differs from the version's default
+        keeps_alive_by_default = not self.http10
+        if self.keep_alive != keeps_alive_by_default:
             headers[b"connection"] = b"keep-alive" if self.keep_alive else b"close"
         status = b"HTTP/1.1 %d %s\r\n" % (head["status"], REASONS[head["status"]])
         return [status, *[b"%s: %s\r\n" % item for item in headers.items()], b"\r\n"]
+
+
+def _by_name(headers: list[tuple[bytes, bytes]]) -> dict[bytes, bytes]:
+    """Return each header's value. The values of a repeated header are joined by commas."""
+    fields: dict[bytes, bytes] = {}
+    for name, value in headers:
+        if name in fields:
+            fields[name] += b"," + value
+        else:
+            fields[name] = value
+    return fields
 
 
 def _tokens(value: bytes) -> set[bytes]:

@@ -158,6 +158,7 @@ async def parse(kind: type[Message], body: bytes | bytearray, holder: Holder) ->
     """Convert a JSON body to an encoded message. Raises Refused or DisconnectedError."""
 
     def count_values() -> int:
+        """Count without parsing: each value follows a comma or an opening bracket."""
         return sum(map(body.count, b",[{"))
 
     def convert() -> bytes:
@@ -205,6 +206,7 @@ async def parse_stream(kind: type[Message], receive: Receive) -> AsyncIterator[b
     async for chunk in in_slices(asgi.body_chunks(receive)):
         pending += chunk
         # Only a closing brace can complete an object, so don't parse again without one.
+        # Input that starts with anything but a brace is parsed at once, so that it fails.
         if b"}" in chunk or pending.lstrip()[:1] not in (b"", b"{"):
             text = pending.decode("utf-8", "surrogateescape")
             at = 0
@@ -224,12 +226,11 @@ async def only(request: bytes) -> AsyncIterator[bytes]:
 def may_be_large(encoded: bytes) -> bool:
     """Return whether a Range may return many keys and uses only options that RangeStream has."""
     request = rpcpb.RangeRequest.FromString(encoded)
-    return bool(
-        request.range_end and not 0 < request.limit <= SMALL_LIMIT and not request.count_only
-        and not request.sort_order and not request.sort_target
-        and not request.min_mod_revision and not request.max_mod_revision
-        and not request.min_create_revision and not request.max_create_revision
-    )
+    is_small = not request.range_end or request.count_only or 0 < request.limit <= SMALL_LIMIT
+    sorts = request.sort_order or request.sort_target
+    filters = (request.min_mod_revision or request.max_mod_revision
+               or request.min_create_revision or request.max_create_revision)
+    return not (is_small or sorts or filters)
 
 
 class JsonGateway:
@@ -391,7 +392,8 @@ class JsonCall:
                 await self.wait_turn()
             if last:
                 del part.kvs[:]
-                await self.write("]," + json_mapping.encode(part)[1:], more=False)
+                other_fields = json_mapping.encode(part).removeprefix("{")
+                await self.write("]," + other_fields, more=False)
 
         self.rpc = RPCS["/etcdserverpb.KV/RangeStream"]
         try:
@@ -417,7 +419,8 @@ class JsonCall:
 
         async def on_response(raw: bytes) -> None:
             chunks = json_mapping.encode_chunks(await self.decode(raw))
-            await self.write(await self.write_all_but_last(chunks, '{"result":') + "}\n")
+            last = await self.write_all_but_last(chunks, '{"result":')
+            await self.write(last + "}\n")
 
         try:
             await self.relay(parse_stream(self.rpc.request, self.receive), on_response)
@@ -466,8 +469,8 @@ class JsonCall:
         self, requests: AsyncIterator[bytes], on_response: Callable[[bytes], Awaitable[None]]
     ) -> None:
         """Run a streaming call until it ends or the client disconnects. Raises Refused."""
-        call = AsyncCall(self.site, self.rpc.path, self.metadata, 0, limits.HTTP_QUEUE_BYTES,
-                         author=self.holder.author)
+        call = AsyncCall(self.site, self.rpc.path, self.metadata,
+                         queue_bytes=limits.HTTP_QUEUE_BYTES, author=self.holder.author)
         reader = asyncio.create_task(self.forward(requests, call))
         reader.add_done_callback(lambda _: call.interrupt())
         try:

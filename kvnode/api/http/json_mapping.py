@@ -221,6 +221,7 @@ def skip_blanks(text: str, start: int) -> int:
 
 
 def _integer(value: Any, low: int, high: int) -> int | None:
+    """Return a whole number from `low` to below `high`, which may be written as 1.5e3, or None."""
     found = _NUMBER.fullmatch(value) if isinstance(value, str) else None
     if found is None:
         return None
@@ -228,11 +229,17 @@ def _integer(value: Any, low: int, high: int) -> int | None:
     fraction = fraction.rstrip("0")
     power = int(exponent[:6])
     if len(digits) > 64 or len(fraction) > 64 or abs(power) > 64:
-        return None if (digits + fraction).strip("0") else 0
+        is_zero = not (digits + fraction).strip("0")
+        return 0 if is_zero else None
     number = int(sign + digits + fraction)
     scale = power - len(fraction)
-    number, rest = divmod(number, 10**-scale) if scale < 0 else (number * 10**scale, 0)
-    return number if not rest and low <= number < high else None
+    if scale >= 0:
+        number *= 10**scale
+    else:
+        number, rest = divmod(number, 10**-scale)
+        if rest:
+            return None
+    return number if low <= number < high else None
 
 
 def _bytes(value: Any) -> bytes | None:
@@ -308,8 +315,10 @@ def _read_object(kind: Any, pairs: Any, depth: int) -> dict[str, Any]:
             if oneof in oneofs:
                 raise JsonError(f'proto: error parsing "{name}", oneof {oneof} is already set')
             oneofs.add(oneof)
-        if value is None or not field.is_repeated:
-            values[field.name] = None if value is None else _read_value(field, value, depth)
+        if value is None:
+            values[field.name] = None
+        elif not field.is_repeated:
+            values[field.name] = _read_value(field, value, depth)
         elif type(value) is list:
             items = [_read_value(field, item, depth) for item in value]
             values[field.name] = [item for item in items if item is not None]
@@ -333,4 +342,7 @@ def decode(kind: type[Message], body: bytes) -> Message:
     """Decode the first value of a body. An empty body is an empty message. Raises JsonError."""
     text = body.decode("utf-8", "surrogateescape")
     start = skip_blanks(text, 0)
-    return decode_at(kind, text, start)[0] if start < len(text) else kind()
+    if start == len(text):
+        return kind()
+    message, _ = decode_at(kind, text, start)
+    return message

@@ -77,12 +77,14 @@ async def check(site: Site, name: str) -> str:
 
 
 async def health(site: Site, scope: Scope) -> Response:
-    query, facts = _query(scope), site.facts()
+    query = _query(scope)
+    facts = site.facts()
+    excluded = query.get("exclude", [])
     serializable = query.get("serializable", [""])[0] == "true"
     reason = ""
-    if alarms := [name for name in own_alarms(facts) if name not in query.get("exclude", [])]:
+    if alarms := [name for name in own_alarms(facts) if name not in excluded]:
         reason = f"ALARM {alarms[0]}"
-    elif (facts.disk_full or facts.quorum_full) and "NOSPACE" not in query.get("exclude", []):
+    elif (facts.disk_full or facts.quorum_full) and "NOSPACE" not in excluded:
         reason = f"NOSPACE: {'the disk is' if facts.disk_full else 'too many disks are'} full"
     elif not serializable and not facts.leader:
         reason = "RAFT NO LEADER"

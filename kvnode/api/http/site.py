@@ -126,8 +126,14 @@ class AsyncCall:
 
     def interrupt_when(self, is_gone: Callable[[], bool]) -> None:
         """Ask `is_gone` every CHECK_SECONDS, and call `interrupt` once it returns True."""
-        self.timer = asyncio.get_running_loop().call_later(
-            CHECK_SECONDS, lambda: self.interrupt() if is_gone() else self.interrupt_when(is_gone))
+
+        def check() -> None:
+            if is_gone():
+                self.interrupt()
+            else:
+                self.interrupt_when(is_gone)
+
+        self.timer = asyncio.get_running_loop().call_later(CHECK_SECONDS, check)
 
     def close(self) -> None:
         """Cancel the call unless it has ended."""

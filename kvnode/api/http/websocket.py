@@ -210,7 +210,7 @@ class WebSocket(asyncio.Protocol):
             message = bytes(self.fragments)
             self.fragments = bytearray()
             if self.is_text and not message.isascii():
-                message.decode()
+                message.decode()        # raises unless it is UTF-8
             self.messages.append(message)
             self.queued += len(message) + MESSAGE_BYTES
             self.changed.set()
