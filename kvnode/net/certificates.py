@@ -114,23 +114,25 @@ class Certificates:
         def select(_: SSL.Connection, offered: list[bytes]) -> Any:
             return next((one for one in protocols if one in offered), SSL.NO_OVERLAPPING_PROTOCOLS)
 
-        context = self._new("")
+        context = self._new()
         context.set_alpn_select_callback(select)
         if self.options.requires_certificates:
             self._trust(context)
         return context
 
-    def _new(self, kind: str) -> SSL.Context:
-        """Creates a context with the server certificate, or with the client certificate if `kind`
-        is "client-"."""
+    def _new(self, outgoing: bool = False) -> SSL.Context:
+        """Creates a context that presents this node's certificate. For `outgoing` connections,
+        that is the client certificate if there is one."""
         options = self.options
-        cert, key = options.cert_file, options.key_file
-        if kind:
+        if outgoing and options.client_cert_file:
+            flag = f"--{options.prefix}client-"
             cert, key = options.client_cert_file, options.client_key_file
+        else:
+            flag = f"--{options.prefix}"
+            cert, key = options.cert_file, options.key_file
         try:
             context = new_context(cert, key)
         except (OSError, ValueError, SSL.Error) as error:
-            flag = f"--{options.prefix}{kind}"
             why = reason_of(error)
             if why in REMEDIES:
                 why += f": {REMEDIES[why]}"
@@ -223,8 +225,9 @@ class Certificates:
         issuers = set(map(issuer_of, _certificates_in(path)))
         # Clients may trust a CA that this node does not know. Then only the chain is checked.
         known = not issuers.isdisjoint(map(subject_of, _certificates_in(ca_file)))
-        require_certificate(context := self._new(""), ca_file if known else path)
-        if error := _rehearse(Handshake(context, "localhost"), Handshake(self._new(""))):
+        context = self._new()
+        require_certificate(context, ca_file if known else path)
+        if error := _rehearse(context, self._new()):
             yield f"clients such as kvnode and curl will refuse --cert-file {path}: {error}"
 
     def ambiguous_authorities(self) -> Iterator[str]:
@@ -242,7 +245,7 @@ class PeerCertificates(Certificates):
     """The certificates for connections between members."""
 
     def _read(self) -> None:
-        outgoing = self._new("client-" if self.options.client_cert_file else "")
+        outgoing = self._new(outgoing=True)
         if not self.options.auto:
             self._trust(outgoing)
         super()._read()
@@ -252,21 +255,23 @@ class PeerCertificates(Certificates):
     def problems(self) -> Iterator[str]:
         """Yields the reasons why members with the same CAs would refuse this one."""
         options = self.options
-        if options.used and (
-            error := _rehearse(Handshake(self.outgoing, "localhost"), Handshake(self._new("")))
-        ):
+        if options.used and (error := _rehearse(self.outgoing, self._new())):
             yield f"members will not connect to --peer-cert-file {options.cert_file}: {error}"
-        kind = "client-" if options.client_cert_file else ""
-        if error := _rehearse(Handshake(self._new(kind), "localhost"), Handshake(self.context)):
+        if error := _rehearse(self._new(outgoing=True), self.context):
+            kind = "client-" if options.client_cert_file else ""
             path = options.client_cert_file or options.cert_file
             yield f"members will refuse connections with --peer-{kind}cert-file {path}: {error}"
 
 
-def _rehearse(client: Handshake, server: Handshake) -> str:
+def _rehearse(client_context: SSL.Context, server_context: SSL.Context) -> str:
     """Runs a handshake in memory. Returns why it fails and the remedy, or ""."""
+    client = Handshake(client_context, "localhost")
+    server = Handshake(server_context)
+    client_done = server_done = False
     try:
-        while not all([client.step(server.output()), server.step(client.output())]):
-            pass
+        while not (client_done and server_done):
+            client_done = client.step(server.output())
+            server_done = server.step(client.output())
     except TlsError as error:
         return "; ".join(filter(None, (str(error), error.remedy)))
     return ""
@@ -350,7 +355,7 @@ def self_signed(options: TlsOptions) -> None:
         .not_valid_before(now)
         .not_valid_after(now + years)
         .add_extension(x509.BasicConstraints(ca=True, path_length=None), critical=True)
-        .add_extension(x509.ExtendedKeyUsage([ExtendedKeyUsageOID.SERVER_AUTH]), False)
+        .add_extension(x509.ExtendedKeyUsage([ExtendedKeyUsageOID.SERVER_AUTH]), critical=False)
         .add_extension(x509.SubjectAlternativeName(map(_name_of, sorted(hosts))), critical=False)
         .sign(secret, hashes.SHA256())
     )
@@ -358,7 +363,7 @@ def self_signed(options: TlsOptions) -> None:
     private = secret.private_bytes(
         pem, serialization.PrivateFormat.PKCS8, serialization.NoEncryption())
     for path, data in ((key, private), (cert, certificate.public_bytes(pem))):
-        with open(path, "wb", opener=lambda p, f: os.open(p, f, 0o600)) as out:
+        with open(path, "wb", opener=lambda name, flags: os.open(name, flags, 0o600)) as out:
             out.write(data)
     log.warning("created a self-signed certificate: %s", cert)
 

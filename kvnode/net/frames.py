@@ -320,8 +320,9 @@ class StateHashes(NamedTuple):
     @classmethod
     def decode(cls, data: bytes) -> StateHashes:
         """Errors: DecodeError."""
-        at = 1 + int.from_bytes(data[:8], "little")
-        if len(data) < 8 * at or (len(data) - 8 * at) % 16:
+        member_count = int.from_bytes(data[:8], "little")
+        pairs_at = 8 + 8 * member_count
+        if len(data) < pairs_at or (len(data) - pairs_at) % 16:
             raise DecodeError(f"StateHashes can't be {len(data)} bytes long")
-        numbers = memoryview(data).cast("Q").tolist()
-        return cls(numbers[1:at], dict(zip(numbers[at::2], numbers[at + 1 :: 2], strict=True)))
+        members = [member for (member,) in struct.iter_unpack("<Q", data[8:pairs_at])]
+        return cls(members, dict(struct.iter_unpack("<QQ", data[pairs_at:])))

@@ -31,7 +31,8 @@ def open_sockets(urls: tuple[str, ...], flag: str) -> dict[str, list[socket.sock
 
 
 def _listen_all(address: Address) -> list[socket.socket]:
-    socks, unavailable = [], OSError()
+    socks = []
+    unavailable = OSError()
     for family, kind, proto, _, target in _resolve(address):
         try:
             socks.append(_listen(family, kind, proto, target))

@@ -90,7 +90,8 @@ class ChunkState(IntEnum):
 def incarnation_of(starts: int, number: int) -> int:
     """Combines a data directory's start count with a random number. The number distinguishes
     copies of the directory, which have the same count."""
-    return starts << _START_BITS | number & (1 << _START_BITS) - 1
+    lower_half = number % (1 << _START_BITS)
+    return (starts << _START_BITS) | lower_half
 
 
 def incarnation_after(starts: bytes) -> int:

@@ -55,7 +55,8 @@ class Header(NamedTuple):
 
     def encode(self, format: int = versions.FORMAT_FIRST) -> bytes:
         """Encodes the header. The receiver must be able to read `format` (base/versions)."""
-        return _HEADER.pack(MAGIC, format, self.kind, versions.FORMAT, 0, *self[1:5])
+        return _HEADER.pack(MAGIC, format, self.kind, versions.FORMAT, 0,
+                            self.cluster, self.sender, self.target, self.incarnation)
 
 
 def decode_header(data: bytes) -> Header:
@@ -83,4 +84,5 @@ def sender_of(data: bytes) -> int:
     """Returns the sender in a header of any format, or 0 if `data` is not a header."""
     if len(data) < HEADER_BYTES or data[:4] != MAGIC:
         return 0
-    return int(_HEADER.unpack_from(data)[6])
+    *_, sender, _target, _incarnation = _HEADER.unpack_from(data)
+    return int(sender)

@@ -70,7 +70,8 @@ def _find_problem(context: zmq.Context[zmq.Socket[bytes]]) -> str:
                 route, *frames = router.recv_multipart()
                 if frames != [b"request"]:
                     return "a ROUTER did not deliver a message as it was sent"
-                if route == peer.routing_id or len(route) != 5 or route[0]:
+                is_numbered = len(route) == 5 and route[0] == 0     # invariant 1
+                if route == peer.routing_id or not is_numbered:
                     return "a ROUTER let a peer choose its routing id"
                 router.send_multipart([route, b"reply"])
                 if peer.recv_multipart() != [b"reply"]:

@@ -81,8 +81,10 @@ def require_certificate(context: SSL.Context, path: str) -> None:
     if path:
         with open(path, "rb"):      # OpenSSL would not say why it can't
             context.load_verify_locations(path)
-    elif any(system := ssl.get_default_verify_paths()[:2]):
-        context.load_verify_locations(*system)
+    else:
+        system = ssl.get_default_verify_paths()
+        if system.cafile or system.capath:
+            context.load_verify_locations(system.cafile, system.capath)
     store = context.get_cert_store()
     assert store is not None
     store.set_flags(crypto.X509StoreFlags.PARTIAL_CHAIN)    # intermediate CAs are trusted too
@@ -116,7 +118,7 @@ def _output(tls: SSL.Connection) -> bytes:
     """Takes the bytes that OpenSSL wants to send."""
     data = b""
     try:
-        while not len(data) % OUTPUT_BYTES:
+        while len(data) % OUTPUT_BYTES == 0:    # after a short read, nothing is left
             data += tls.bio_read(OUTPUT_BYTES)
     except SSL.WantReadError:
         pass
@@ -154,7 +156,8 @@ class HandshakeThreads:
             if not (steps := self.waiting[source]):
                 del self.waiting[source]
                 return
-            step = steps.pop(result := next(iter(steps)))
+            result = next(iter(steps))
+            step = steps.pop(result)
         if result.set_running_or_notify_cancel():
             try:
                 result.set_result(step())
@@ -237,7 +240,8 @@ class Handshake:
         Errors: TlsError, TimeoutError, and another OSError if the other side just closes.
         """
         source = source_of(host_of(sock.getpeername()))
-        loop, data = asyncio.get_running_loop(), b""
+        loop = asyncio.get_running_loop()
+        data = b""
         if sock.family != socket.AF_UNIX:
             sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         async with asyncio.timeout(HANDSHAKE_SECONDS):
@@ -345,7 +349,8 @@ class TlsTransport(asyncio.BufferedProtocol, asyncio.Transport):
             else:
                 target = protocol.get_buffer(len(data))
                 size = min(len(target), len(data))
-                target[:size], self.unread = data[:size], data[size:]
+                target[:size] = data[:size]
+                self.unread = data[size:]
                 protocol.buffer_updated(size)
         if self.is_closing():
             return
@@ -365,7 +370,8 @@ class TlsTransport(asyncio.BufferedProtocol, asyncio.Transport):
     def write(self, data: bytes | bytearray | memoryview) -> None:
         if self.is_closing():
             return
-        at, records = 0, []
+        at = 0
+        records = []
         try:
             while at < len(data):
                 at += self.tls.send(data[at:at + RECORD_BYTES])
