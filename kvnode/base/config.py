@@ -279,7 +279,9 @@ class Config:
     @property
     def log_json(self) -> bool:
         """Whether this process logs JSON lines."""
-        return not sys.stderr.isatty() if self.log_format == "auto" else self.log_format == "json"
+        if self.log_format == "auto":
+            return not sys.stderr.isatty()
+        return self.log_format == "json"
 
     @property
     def request_seconds(self) -> float:
@@ -389,9 +391,12 @@ class Config:
         text = self.log_rotation_config_json
         try:
             raw = {key.lower(): value for key, value in json.loads(text).items()}
-            keys = "maxsize", "maxage", "maxbackups"
-            mib, age, backups = (option_parsers.parse_natural(raw.get(key, 0)) for key in keys)
-            return Rotation((mib or 100) << 20, age, backups, parse_flag(raw.get("localtime", 0)))
+            size_mib = option_parsers.parse_natural(raw.get("maxsize", 0)) or 100
+            return Rotation(
+                size_bytes=size_mib * limits.MIB,
+                age_days=option_parsers.parse_natural(raw.get("maxage", 0)),
+                backups=option_parsers.parse_natural(raw.get("maxbackups", 0)),
+                local_time=parse_flag(raw.get("localtime", False)))
         except (ValueError, AttributeError):
             raise ConfigError(
                 f"--log-rotation-config-json '{text}': must be a JSON object such as "
@@ -424,7 +429,7 @@ def complete(settings: Mapping[str, Any]) -> Config:
     if not config.listen_client_urls:
         raise ConfigError("--listen-client-urls must have at least one URL")
     sources = config.initial_cluster, config.discovery_srv, config.discovery_endpoints
-    if sum(map(bool, sources)) > 1:
+    if len([source for source in sources if source]) > 1:
         raise ConfigError("choose one of --initial-cluster, --discovery-srv, --discovery-endpoints")
     if bool(config.discovery_token) != bool(config.discovery_endpoints):
         raise ConfigError("--discovery-token and --discovery-endpoints must be set together")

@@ -66,8 +66,10 @@ def without_secrets(command: Sequence[str]) -> list[str]:
         flag, equals, _ = word.partition("=")
         if before.lstrip("-") in SECRETS:
             shown.append(HIDDEN)
+        elif equals and flag.lstrip("-") in SECRETS:
+            shown.append(f"{flag}={HIDDEN}")
         else:
-            shown.append(f"{flag}={HIDDEN}" if equals and flag.lstrip("-") in SECRETS else word)
+            shown.append(word)
     return shown
 
 
@@ -79,9 +81,12 @@ def load_config(
     Errors: ConfigError, which names the wrong value and its origin.
     """
     warnings: list[str] = []
+    # The raw values of each source. An earlier source overrides the later ones.
     layers: dict[str, dict[str, Any]] = {"flag": parse_flags(arguments)}
     layers |= _read_variables(environ, warnings)
-    if path := next(filter(None, (layer.get(CONFIG_FILE) for layer in layers.values())), ""):
+    paths = [layer[CONFIG_FILE] for layer in layers.values() if layer.get(CONFIG_FILE)]
+    if paths:
+        path = paths[0]
         # etcd's units and images set variables, and rely on etcd ignoring them if there is a file.
         unread = [_origin("ETCD_", name) for name in layers.pop("ETCD_") if name != CONFIG_FILE]
         layers[f"file {path}"] = _read_file(path, warnings)
@@ -92,11 +97,12 @@ def load_config(
     values: dict[str, Any] = {}
     origin = dict.fromkeys(OPTIONS, "default")
     for name in OPTIONS:
-        # An empty value counts as unset in every source.
-        for source in (source for source in layers if layers[source].get(name, "") != ""):
+        for source, layer in layers.items():
+            if layer.get(name, "") == "":       # an empty value counts as unset
+                continue
             if name not in values:
                 origin[name] = _origin(source, name)
-                values[name] = _parse(name, layers[source][name], source, warnings)
+                values[name] = _parse(name, layer[name], source, warnings)
             elif source in PREFIXES:
                 warnings.append(f"{_origin(source, name)} is not used: {origin[name]} wins")
     for source, layer in layers.items():

@@ -28,8 +28,9 @@ def parse_level(value: object) -> str:
 
 def parse_count(value: object) -> int:
     """Parses an integer in Go's syntax: 1000, 1_000, 0x3e8 or 01750."""
+    text = re.sub(r"^([+-]?0)(?=\d)", r"\1o", str(value))   # Python writes octal 01750 as 0o1750
     try:
-        return int(re.sub(r"^([+-]?0)(?=\d)", r"\1o", str(value)), 0)
+        return int(text, base=0)
     except ValueError:
         raise ValueError("must be an integer") from None
 
@@ -109,7 +110,13 @@ def between(low: float, high: float = inf) -> Callable[[Any], None]:
 
 def within(low: float, high: float = inf, unset: float | None = None) -> Callable[[Any], Any]:
     """Returns an `Option.fit` that clamps a value. A value of 0 or less means `unset`, if given."""
-    return lambda value: unset if unset is not None and value <= 0 else min(max(value, low), high)
+
+    def fit(value: float) -> float:
+        if unset is not None and value <= 0:
+            return unset
+        return min(max(value, low), high)
+
+    return fit
 
 
 def check_rate(value: int) -> None:
