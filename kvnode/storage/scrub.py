@@ -86,12 +86,13 @@ def _slices(
     store: Store, check: Callable[[bytes, int], Slice], at: bytes | None, limit: int
 ) -> Iterator[Slice]:
     with ReadTxn(store) as txn:
-        # No tree has more than half of this.
+        # Invariant 4: stop after twice as many records as all trees have now.
         left = 2 * sum(map(txn.entries, range(TREE_COUNT)))
     while at is not None and left >= 0:
         part = check(at, limit)
         yield part
-        at, left = part.after, left - part.records
+        at = part.after
+        left -= part.records
 
 
 def _findings(part: Slice) -> list[Finding]:

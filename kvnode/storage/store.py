@@ -157,7 +157,8 @@ class Opened:
     def open(self, fresh: bool) -> None:
         """Sets `store` and `flusher`. `fresh` means that this run of the node has not used the
         generation yet, so any other user of it is a stranger. Errors: InUseError, DiskError."""
-        use = files.lock_file(self.folder / layout.USE_LOCK, fresh, LOCK_WAIT_SECONDS)
+        use = files.lock_file(self.folder / layout.USE_LOCK, exclusive=fresh,
+                              wait_seconds=LOCK_WAIT_SECONDS)
         via = self.tables.link(self.folder, fresh) if self.tables else None
         database = open_lmdb(self.folder, use, self.quota_bytes, via)
         with ExitStack() as on_error:

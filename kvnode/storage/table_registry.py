@@ -59,13 +59,13 @@ class TableRegistry:
         """Replaces a generation's descriptors by `new_files(descriptors)`."""
         with self._listing() as listing:
             own = new_files([fd for owner, fd in listing if owner == generation])
-            others = [table for table in listing if table[0] != generation]
+            others = [(owner, fd) for owner, fd in listing if owner != generation]
             self._replace([(generation, fd) for fd in own] + others)
 
     def keep_only(self, generation: int) -> None:
         """Withdraws the tables of all other generations."""
         with self._listing() as listing:
-            self._replace([table for table in listing if table[0] == generation])
+            self._replace([(owner, fd) for owner, fd in listing if owner == generation])
 
     @contextmanager
     def _listing(self) -> Iterator[Listing]:

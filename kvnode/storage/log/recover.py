@@ -87,10 +87,11 @@ def list_segments(disk: Disk, folder: str) -> list[Segment]:
         elif name.endswith(SUFFIX):
             advice = "move the file away if it is yours, or restore its original name"
             raise CorruptionError(f"not the name of a log segment; {advice}", f"{folder}/{name}")
-    found.sort(key=lambda s: s.number)
-    for a, b in itertools.pairwise(found):
-        if b.number != a.number + 1:
-            raise _corrupt(f"the segments between {a.number} and {b.number} are missing", b.path)
+    found.sort(key=lambda segment: segment.number)
+    for earlier, later in itertools.pairwise(found):
+        if later.number != earlier.number + 1:
+            problem = f"the segments between {earlier.number} and {later.number} are missing"
+            raise _corrupt(problem, later.path)
     return found
 
 
@@ -121,8 +122,8 @@ def scan_log(disk: Disk, folder: str, known_durable_index: int = 0, write: bool 
     if not segments:
         raise _corrupt("no log segment was found", folder)
     try:
-        for s in segments:
-            s.handle = disk.open(s.path, write=write)
+        for segment in segments:
+            segment.handle = disk.open(segment.path, write=write)
         return _scan_open(disk, segments, known_durable_index)
     except BaseException:
         close_segments(disk, segments)
@@ -130,10 +131,10 @@ def scan_log(disk: Disk, folder: str, known_durable_index: int = 0, write: bool 
 
 
 def close_segments(disk: Disk, segments: list[Segment]) -> None:
-    for s in segments:
-        if s.handle >= 0:
-            disk.close(s.handle)
-            s.handle = -1
+    for segment in segments:
+        if segment.handle >= 0:
+            disk.close(segment.handle)
+            segment.handle = -1
 
 
 def read_segment(disk: Disk, segment: Segment) -> memoryview:
@@ -148,7 +149,7 @@ def read_segment(disk: Disk, segment: Segment) -> memoryview:
 
 
 def _scan_open(disk: Disk, segments: list[Segment], known: int) -> Scan:
-    heads = [_read_head(disk, s) for s in segments]
+    heads = [_read_head(disk, segment) for segment in segments]
     headless = None
     if heads[-1] is None:   # harmless after a crash between its rename and its first sync
         headless = segments[-1]
@@ -157,12 +158,13 @@ def _scan_open(disk: Disk, segments: list[Segment], known: int) -> Scan:
             raise _corrupt("the only segment has no readable head", headless.path)
         segments, heads = segments[:-1], heads[:-1]
         known = max(known, headless.first - 1)
-    for s, h in zip(segments, heads, strict=True):
-        if h is None:
-            raise _corrupt(BAD_HEAD, s.path)
-        if (h.number, h.salt, h.next_index) != (s.number, s.salt, s.first):
-            raise _corrupt("the file's name does not match its head", s.path)
-    scan = _replay(disk, segments, [h for h in heads if h is not None])
+    for segment, head in zip(segments, heads, strict=True):
+        if head is None:
+            raise _corrupt(BAD_HEAD, segment.path)
+        in_name = (segment.number, segment.salt, segment.first)
+        if (head.number, head.salt, head.next_index) != in_name:
+            raise _corrupt("the file's name does not match its head", segment.path)
+    scan = _replay(disk, segments, [head for head in heads if head is not None])
     scan.headless = headless
     _check_known(scan, known)
     return scan

@@ -105,7 +105,8 @@ class Spares:
         """Wait for all jobs and close the spares."""
         self._collect(wait=True)
         while self.ready:
-            self._disk.close(self.ready.popleft()[1])
+            _, handle = self.ready.popleft()
+            self._disk.close(handle)
 
     def _collect(self, wait: bool) -> None:
         while self.jobs:
@@ -121,7 +122,7 @@ class Spares:
 
     def expected(self) -> int:
         """Return the number of spares that are ready or on their way."""
-        return len(self.ready) + sum(yields_spare for yields_spare, _ in self.jobs)
+        return len(self.ready) + len([job for yields_spare, job in self.jobs if yields_spare])
 
     def _no_space(self, e: OSError) -> NoSpaceError:
         self.error = e

@@ -78,7 +78,7 @@ class Segment:
     def in_folder(cls, folder: str, number: int, first: int, salt: int) -> Segment:
         """Return a segment that is not open yet, with its path and seed."""
         path = f"{folder}/{number:016x}-{first:016x}-{salt:08x}{SUFFIX}"
-        return cls(number, first, salt, path, -1, segment_seed(number, salt))
+        return cls(number, first, salt, path, handle=-1, seed=segment_seed(number, salt))
 
 
 class Head(NamedTuple):
@@ -97,7 +97,10 @@ class Head(NamedTuple):
 def parse_name(folder: str, name: str) -> Segment | None:
     """Return the segment with this file name without opening it, or None for any other file."""
     match = NAME.fullmatch(name)
-    return Segment.in_folder(folder, *(int(part, 16) for part in match.groups())) if match else None
+    if match is None:
+        return None
+    number, first, salt = (int(part, 16) for part in match.groups())
+    return Segment.in_folder(folder, number, first, salt)
 
 
 def encode_head(segment: Segment, state: LogState, previous_end: int, segment_bytes: int) -> bytes:
@@ -125,17 +128,20 @@ def encode_head(segment: Segment, state: LogState, previous_end: int, segment_by
 def decode_head(data: bytes, next_index: int, last_term: int, previous_crc: int) -> Head:
     if len(data) < HEAD.size:
         raise DecodeError("segment head is too short")
-    (number, cluster, member, term, vote, commit, s_index, s_term, c_index, end, size, salt,
-     version, c_len, g_len) = HEAD.unpack_from(data)  # fmt: skip
+    (number, cluster, member, term, vote, commit, snapshot_index, snapshot_term,
+     configuration_index, previous_end, segment_bytes, salt, version, configuration_bytes,
+     generation_bytes) = HEAD.unpack_from(data)  # fmt: skip
     if version != VERSION:
         raise DecodeError(
             f"segment head has version {version}, but this kvnode reads {VERSION}: use a newer one"
         )
-    configuration, generation = _split_fields(data[HEAD.size :], c_len, g_len)
+    configuration, generation = _split_fields(
+        data[HEAD.size :], configuration_bytes, generation_bytes)
     state = LogState(
-        cluster, member, term, vote, commit, configuration, c_index, s_index, s_term, generation
-    )
-    return Head(number, salt, end, previous_crc, next_index, last_term, state, size)
+        cluster, member, term, vote, commit, configuration, configuration_index, snapshot_index,
+        snapshot_term, generation)
+    return Head(
+        number, salt, previous_end, previous_crc, next_index, last_term, state, segment_bytes)
 
 
 def encode_snapshot(
@@ -150,12 +156,13 @@ def decode_snapshot(data: bytes, index: int, term: int, state: LogState) -> tupl
     """Return the state and the log's last index after this snapshot record."""
     if len(data) < SNAPSHOT.size:
         raise DecodeError("snapshot record is too short")
-    last, c_index, c_len, g_len = SNAPSHOT.unpack_from(data)
-    configuration, generation = _split_fields(data[SNAPSHOT.size :], c_len, g_len)
+    last, configuration_index, configuration_bytes, generation_bytes = SNAPSHOT.unpack_from(data)
+    configuration, generation = _split_fields(
+        data[SNAPSHOT.size :], configuration_bytes, generation_bytes)
     state = state._replace(
         commit=max(state.commit, index),
         configuration=configuration,
-        configuration_index=c_index,
+        configuration_index=configuration_index,
         snapshot_index=index,
         snapshot_term=term,
         generation=generation,

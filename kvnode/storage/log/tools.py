@@ -64,7 +64,9 @@ def dump(disk: Disk, path: str, out: TextIO, as_json: bool = False) -> int:
         try:
             last = segment is segments[-1]
             for record in records(disk, segment):
-                damaged += "damage" in record and not (last and record["kind"] == "end")
+                is_tail = last and record["kind"] == "end"      # a crash may have torn it
+                if "damage" in record and not is_tail:
+                    damaged += 1
                 out.write((json.dumps(record) if as_json else _line(record)) + "\n")
         finally:
             close_segments(disk, [segment])
@@ -74,13 +76,16 @@ def dump(disk: Disk, path: str, out: TextIO, as_json: bool = False) -> int:
 def records(disk: Disk, segment: Segment) -> Iterator[dict[str, Any]]:
     """Yield the records of an open segment. The last is a mark, or an "end" with the reason."""
     data = read_segment(disk, segment)
-    offset, before = 0, None
+    offset = 0
+    last_crc = None
     while True:
         header = decode_header(data, offset, segment.seed)
         where = {"segment": segment.number, "offset": offset}
         if header is None:
-            zero = not any(data[offset : offset + HEADER_BYTES])
-            yield {**where, "kind": "end", **({} if zero else {"damage": REASONS[0]})}
+            if any(data[offset : offset + HEADER_BYTES]):
+                yield {**where, "kind": "end", "damage": REASONS[0]}
+            else:
+                yield {**where, "kind": "end"}
             return
         crc, previous, data_crc, length, kind, entry_type, index, term, durable = header
         record: dict[str, Any] = {
@@ -91,7 +96,7 @@ def records(disk: Disk, segment: Segment) -> Iterator[dict[str, Any]]:
             "length": length,
             "durable_offset": durable,
         }
-        if before is not None and previous != before:
+        if last_crc is not None and previous != last_crc:
             yield {**record, "kind": "end", "damage": "does not follow the previous record"}
             return
         size = log_records.record_bytes(length)
@@ -103,7 +108,8 @@ def records(disk: Disk, segment: Segment) -> Iterator[dict[str, Any]]:
         yield record
         if kind == log_records.MARK:
             return
-        offset, before = offset + size, crc
+        offset += size
+        last_crc = crc
 
 
 def _detail(

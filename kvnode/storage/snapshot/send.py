@@ -79,7 +79,8 @@ class SnapshotCopy(Worker[FileName]):
         self.folder.parent.mkdir(mode=0o700, exist_ok=True)
         self.folder.mkdir(mode=0o700)
         try:
-            self._copy = DatabaseCopy(copiers, opened, self.folder, rate, NICE, not cached)
+            self._copy = DatabaseCopy(
+                copiers, opened, self.folder, rate, NICE, writes_back=not cached)
         except OSError:
             remove_outgoing(self.root, file)
             raise
