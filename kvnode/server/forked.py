@@ -87,7 +87,10 @@ def _run_child(parent: int, main: Callable[[], None], release: Callable[[], None
         main()
         status = 0
     except SystemExit as end:
-        status = end.code if isinstance(end.code, int) else int(end.code is not None)
+        if end.code is None:
+            status = 0
+        elif isinstance(end.code, int):
+            status = end.code
     except BaseException:
         traceback.print_exc()
     finally:

@@ -135,9 +135,11 @@ class TextFormatter(logging.Formatter):
     """Formats a record for a terminal."""
 
     def formatMessage(self, record: logging.LogRecord) -> str:
-        # Quotes keep a client's key or name from looking like further fields.
-        fields = "".join(f" {k}={json.dumps(v) if isinstance(v, str) and '=' in v else v}"
-                         for k, v in getattr(record, "fields", {}).items())
+        fields = ""
+        for name, value in getattr(record, "fields", {}).items():
+            # Quotes keep a client's key or name from looking like further fields.
+            needs_quotes = isinstance(value, str) and "=" in value
+            fields += f" {name}={json.dumps(value) if needs_quotes else value}"
         clock = self.formatTime(record, "%H:%M:%S")
         return f"{clock} {record.levelname.lower():7} {record.message}{fields}"
 
@@ -162,7 +164,7 @@ def set_up_log(config: Config) -> None:
         handler.setFormatter(formatter)
     root = logging.getLogger()
     root.handlers[:] = handlers
-    root.setLevel({"panic": "FATAL"}.get(config.log_level, config.log_level.upper()))
+    root.setLevel("FATAL" if config.log_level == "panic" else config.log_level.upper())
 
 
 def set_up_process(title: str, config: Config, layout: Layout) -> None:

@@ -153,6 +153,9 @@ class SignedTokens:
     def file_states(self) -> list[tuple[int, ...]]:
         return [file_state(self.options.get(name, "")) for name in ("priv-key", "pub-key")]
 
+    def auth_revision(self) -> int:
+        return self.admission.epoch >> 1    # the lowest bit says whether authentication is enabled
+
     def login_of(self, token: bytes) -> Login:
         """Return the token's user, or USER_INVALID if the token is forged or has expired."""
         try:
@@ -166,7 +169,7 @@ class SignedTokens:
         found = self.stored.user(name)
         if found is None:
             return Login(USER_UNKNOWN, expires)
-        old = USER_OLD if revision < self.admission.epoch >> 1 else 0
+        old = USER_OLD if revision < self.auth_revision() else 0
         return Login(found.number | old, expires)
 
     def issue(self, user: int, name: str, done: Callable[[int, str], None]) -> None:
@@ -175,7 +178,7 @@ class SignedTokens:
             done(Code.VERIFY_ONLY, "")
             return
         claims = {
-            "username": name, "revision": self.admission.epoch >> 1,
+            "username": name, "revision": self.auth_revision(),
             "exp": int(time.time() + self.ttl),
         }
         done(Code.OK, jwt.encode(claims, self.keys.sign, self.keys.method))

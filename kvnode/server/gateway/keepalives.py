@@ -49,7 +49,7 @@ class KeepAlives:
         self.beating = False
         self.tokens: list[tuple[float, int]] = []   # (time, next token) at recent ticks
         for path, number, streams in METHODS:
-            http2.route(path, self.calls, number, streams, streams)
+            http2.route(path, self.calls, number, client_streams=streams, server_streams=streams)
         turns.on_drain.append(self.calls.finish_streams)
 
     def turn(self) -> None:
@@ -78,9 +78,9 @@ class KeepAlives:
             return
         now = self.turns.loop.time()
         self.tokens.append((now, self.calls.next_token))
-        below = 0
-        while now - self.tokens[0][0] > self.cluster.timeout:
-            below = self.tokens.pop(0)[1]
-        if below:
-            self.calls.give_up(below, Code.TIMEOUT)
+        overdue = [token for ticked_at, token in self.tokens
+                   if now - ticked_at > self.cluster.timeout]
+        if overdue:
+            del self.tokens[: len(overdue)]
+            self.calls.give_up(overdue[-1], Code.TIMEOUT)       # all requests with a lower token
             self.turns.soon()

@@ -23,7 +23,7 @@ class _End(asyncio.Protocol):
     """Writes what it reads to the other end. The first end waits until the second is connected."""
 
     def __init__(self, other: _End | None = None) -> None:
-        self.other = other or self
+        self.other = other or self      # the first end points to itself until the second connects
         self.loop = asyncio.get_running_loop()
         self.closed: asyncio.Event = asyncio.Event()
         self.timer: asyncio.TimerHandle | None = None
@@ -48,7 +48,7 @@ class _End(asyncio.Protocol):
 
     def resume_writing(self) -> None:
         if not self.transport.is_closing():
-            self._abort_after(None)
+            self._cancel_abort()
             self.other.transport.resume_reading()
 
     def eof_received(self) -> None:
@@ -56,7 +56,7 @@ class _End(asyncio.Protocol):
         self.close()
 
     def connection_lost(self, error: Exception | None) -> None:
-        self._abort_after(None)
+        self._cancel_abort()
         self.closed.set()
         self.other.close()
 
@@ -65,11 +65,13 @@ class _End(asyncio.Protocol):
             self.transport.close()
             self._abort_after(LINGER_SECONDS)
 
-    def _abort_after(self, seconds: float | None) -> None:
+    def _abort_after(self, seconds: float) -> None:
+        self._cancel_abort()
+        self.timer = self.loop.call_later(seconds, self.transport.abort)
+
+    def _cancel_abort(self) -> None:
         if self.timer is not None:
             self.timer.cancel()
-        if seconds is not None:
-            self.timer = self.loop.call_later(seconds, self.transport.abort)
 
 
 async def pipe(
@@ -79,7 +81,8 @@ async def pipe(
 
     `remote` is read into `buffer`, which all pipes of one thread may share.
     """
-    loop, member = asyncio.get_running_loop(), _End()
+    loop = asyncio.get_running_loop()
+    member = _End()
     libzmq = _End(member)
     await loop.connect_accepted_socket(
         lambda: TlsTransport(handshake, member, lambda: buffer), remote)

@@ -82,7 +82,8 @@ class Relay:
         """The sources of the incoming connections in their handshake, oldest first."""
         self.buffer = memoryview(bytearray(READ_BYTES))
         self.threads = HandshakeThreads()
-        self.addresses, self.names = Resolver(addresses_of), Resolver(names_of)
+        self.addresses = Resolver(addresses_of)
+        self.names = Resolver(names_of)
         self.failures: dict[Address, str] = {}
         """The last logged reason why a connection to each member failed."""
         self.refused, self.refused_at = ("", ""), -LOG_SAME_REFUSAL_SECONDS
@@ -185,17 +186,20 @@ class Relay:
             return
         names = [name for kind, name in certificate["subjectAltName"] if kind == "DNS"]
         lookups = [(self.addresses, name) for name in names if "*" not in name]
-        lookups += [(self.names, host)] if names else []
+        if names:
+            lookups.append((self.names, host))
         # They run side by side, because many name servers drop reverse lookups.
-        tasks = [asyncio.create_task(_look_up(*one, VOUCHES_SECONDS)) for one in lookups]
+        tasks = [asyncio.create_task(_look_up(resolver, key, VOUCHES_SECONDS))
+                 for resolver, key in lookups]
         failure = ""
         try:
             for task in asyncio.as_completed(tasks):
                 answer = await task
                 failure = failure or answer.failure
-                if any(one == host or (not is_address(one) and is_for(certificate, one))
-                       for one in answer.found):
+                if host in answer.found:    # one of the certificate's names has this address
                     return
+                if any(is_for(certificate, one) for one in answer.found if not is_address(one)):
+                    return                  # this address has one of the certificate's names
         finally:
             for running in tasks:
                 running.cancel()
@@ -277,9 +281,8 @@ async def _look_up(resolver: Resolver, key: str, age_seconds_max: float = math.i
     if previous and not previous.found:     # the name may have been added since
         previous = None
     await asyncio.wait([lookup], timeout=FRESH_SECONDS if previous else LOOKUP_SECONDS)
-    if lookup.done() and not lookup.result().failure:
-        return lookup.result()
-    return previous or (lookup.result() if lookup.done() else Answer((), "timed out"))
+    answer = lookup.result() if lookup.done() else Answer((), "timed out")
+    return previous if previous and answer.failure else answer
 
 
 def main(start: Start) -> None:
