@@ -205,7 +205,7 @@ def list_backups(args: Args) -> None:
 def _backup_row(backup: Backup, expired: bool) -> _Row:
     row = {"type": "backup", **vars(backup), "encrypted": backup.encrypted, "expired": expired}
     del row["parts"], row["auth_epoch"], row["time_ms"], row["latest_ms"], row["format"]
-    if not backup.cluster:
+    if backup.has_damaged_manifest:
         return row, f"{backup.name}  damaged"
     line = (f"{backup.name}  revisions {backup.compacted} to {backup.revision}, "
             f"{human_bytes(backup.bytes)}, cluster {backup.cluster}")
