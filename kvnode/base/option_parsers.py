@@ -51,7 +51,7 @@ def parse_flag(value: object) -> bool:
     return text in ("1", "t", "true")
 
 
-_SIZE = re.compile(r"(\S+?)\s*([KMG])i?B?", re.IGNORECASE)
+_SIZE = re.compile(r"(\S+?)\s*([KMGkmg])[iI]?[bB]?")
 _DECIMAL = re.compile(r"[0-9]{1,18}\.[0-9]{1,18}")
 _UNIT_BYTES = {"B": 1, "K": 1 << 10, "M": 1 << 20, "G": 1 << 30}
 

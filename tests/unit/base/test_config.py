@@ -385,7 +385,8 @@ def test_durations(text: str, seconds: float) -> None:
     assert parse_duration(text) == pytest.approx(seconds)
 
 
-@pytest.mark.parametrize("text", ["1.5", "1,5Gi", "Mi", "infG", "1.5e9G", "-1.5G", "1i"])
+@pytest.mark.parametrize(
+    "text", ["1.5", "1,5Gi", "Mi", "infG", "1.5e9G", "-1.5G", "1i", "1\N{KELVIN SIGN}"])
 def test_wrong_sizes(text: str) -> None:
     with pytest.raises(ValueError, match="such as 64MiB"):
         parse_size(text)
