@@ -227,12 +227,12 @@ def _integer(value: Any, low: int, high: int) -> int | None:
         return None
     sign, digits, fraction, exponent = found.groups("0")
     fraction = fraction.rstrip("0")
-    power = int(exponent[:6])
+    power = float(exponent)     # unlike `int`, this takes any number of digits
     if len(digits) > 64 or len(fraction) > 64 or abs(power) > 64:
         is_zero = not (digits + fraction).strip("0")
         return 0 if is_zero else None
     number = int(sign + digits + fraction)
-    scale = power - len(fraction)
+    scale = int(power) - len(fraction)
     if scale >= 0:
         number *= 10**scale
     else:

@@ -167,6 +167,7 @@ def test_the_golden_form_of_every_kv_message() -> None:
         (" \r\n", "{}"),
         ('{"lease":1.0}', '{"lease":"1"}'),
         ('{"lease":1e2}', '{"lease":"100"}'),
+        ('{"lease":1e0000002}', '{"lease":"100"}'),
         ('{"lease":0.0e9999999999}', "{}"),
         ('{"unknown":[1,{"b":2}],"key":"Zg=="}', '{"key":"Zg=="}'),
         ('{"key":"Zm9v"} {}', '{"key":"Zm9v"}'),
