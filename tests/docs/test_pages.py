@@ -196,6 +196,12 @@ def test_links(page: Path) -> None:
     assert broken == []
 
 
+def test_no_table_was_wrapped_like_a_paragraph() -> None:
+    broken = [(page.name, line) for page in PAGES for line in page.read_text().splitlines()
+              if "|---|" in line and line.strip("|-: ")]
+    assert broken == []
+
+
 def test_pages_that_are_named_by_their_path_exist() -> None:
     """Messages, comments and alerts name a page, and often its section, without a link."""
     files = sources().keys() - {"tests/docs/test_site.py"}      # which invents pages
