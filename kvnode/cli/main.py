@@ -3,7 +3,7 @@
 It imports only that command's module, so that `kvnode get` starts fast.
 
 With flags but no command it runs `serve`, as `etcd` does: `kvnode --data-dir x`. Links to it can
-therefore replace etcd, etcdctl and etcdutl.
+therefore replace etcd, etcdctl and etcdutl. Under the last two names, flags alone start no node.
 
 Commands that etcdctl also has use its names, flags, output and exit statuses. Only data goes to
 standard output. Errors go to standard error, with the cause and the next step.
@@ -50,10 +50,15 @@ _WRITERS = {"put", "del", "txn", "compaction", "lease", "member", "alarm", "user
 _IN_FLIGHT = "a change that was already sent may still be made: check before you repeat it"
 
 
-def run(arguments: Sequence[str]) -> int:
-    """Runs a command line and returns the exit status. A user's mistake prints no traceback."""
-    name, words = split(list(arguments))
+def run(arguments: Sequence[str], program: str = "kvnode") -> int:
+    """Runs a command line and returns the exit status. A user's mistake prints no traceback.
+
+    `program` is the name by which it was called, such as "etcdctl" for a link.
+    """
+    name, words = split(list(arguments), program)
     try:
+        if not name:
+            raise UsageFault("no command was recognized", hint="see `kvnode --help`")
         if name in _HELP_COMMANDS:
             status = _help(words)
         else:
@@ -137,11 +142,14 @@ def _dispatch(name: str, words: list[str]) -> int:
     return found[word](f"{name} {word}", words)
 
 
-def split(words: list[str]) -> tuple[str, list[str]]:
-    """Returns the command's name and all other arguments. The command is `serve` if there are no
-    arguments, or only flags and their values."""
+def split(words: list[str], program: str = "kvnode") -> tuple[str, list[str]]:
+    """Returns the command's name, or "" if it is missing, and all other arguments.
+
+    The command is `serve` if there are only a node's flags and their values.
+    """
     if not words:
-        return "serve", []
+        # etcd's service files start `etcd` without arguments.
+        return ("serve" if program == "etcd" else "help"), []
     first = words[0].partition("=")[0]
     if first in _HELP_COMMANDS or not first.startswith("-"):
         return words[0], words[1:]
@@ -150,7 +158,13 @@ def split(words: list[str]) -> tuple[str, list[str]]:
     at = _command_at(words, known_only=True)
     if at is None:
         at = _command_after_own_flags(words)
-    return ("serve", words) if at is None else (words[at], words[:at] + words[at + 1 :])
+    if at is not None:
+        flags_before = [] if words[at] == "help" else words[:at]
+        return words[at], flags_before + words[at + 1 :]
+    starts_like_client = first in by_spelling(GLOBAL) and not _is_serve_flag(first)
+    if starts_like_client or program in ("etcdctl", "etcdutl"):
+        return ("help" if words[-1] in HELP_FLAGS else ""), []
+    return "serve", words
 
 
 def _command_after_own_flags(words: list[str]) -> int | None:
@@ -231,9 +245,7 @@ def main() -> None:
     for name, mode in (("stdin", "r"), ("stdout", "w"), ("stderr", "w")):
         if getattr(sys, name) is None:
             setattr(sys, name, open(os.devnull, mode))  # noqa: SIM115
-    # etcd's service files start `etcd` without arguments. Under other names, that asks for help.
-    default = "serve" if os.path.basename(sys.argv[0]) == "etcd" else "help"
-    status = run(sys.argv[1:] or [default])
+    status = run(sys.argv[1:], program=os.path.basename(sys.argv[0]))
     if "kvnode.server" in sys.modules:
         sys.exit(status)
     # Everything is closed. Shutting down the interpreter would take a sixth of a `kvnode get`.

@@ -334,7 +334,6 @@ def test_install_scripts_read_the_version_as_they_read_etcds(bare: Run, script: 
 @pytest.mark.parametrize(
     ("given", "meant"),
     [
-        ([], ["serve"]),
         (["--data-dir", "x"], ["serve", "--data-dir", "x"]),
         (["-name=n1"], ["serve", "-name=n1"]),
         (["-wal-dir", "x"], ["serve", "-wal-dir", "x"]),

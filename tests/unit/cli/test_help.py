@@ -25,14 +25,18 @@ def test_the_overview_fits_on_one_screen_with_the_prompt(bare: Run) -> None:
     assert "kvnode help --all" in text
 
 
-@pytest.mark.parametrize(("called", "meant"), [
-    ("kvnode", "help"), ("etcdctl", "help"), ("etcd", "serve")])
-def test_without_arguments_only_etcd_starts_a_node(
-    called: str, meant: str, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr("sys.argv", [f"/usr/bin/{called}"])
-    monkeypatch.setattr(main, "run", sys.exit)
-    with pytest.raises(SystemExit, match=meant):
+@pytest.mark.parametrize(("line", "meant"), [
+    ("etcd", "serve"), ("etcd --debug", "serve"), ("kvnode --data-dir x", "serve"),
+    ("kvnode", "help"), ("etcdctl", "help"), ("etcdctl --endpoints a:1 --help", "help"),
+    ("kvnode --endpoints a:1 help", "help"), ("kvnode --endpoints a:1", "no command"),
+    ("etcdutl --data-dir x", "no command"), ("etcdctl --debug", "no command"),
+])
+def test_a_line_without_a_command(line: str, meant: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("sys.argv", f"/usr/bin/{line}".split())
+    monkeypatch.setattr("kvnode.cli.help.overview", lambda: sys.exit("help"))
+    for ending in "_run", "_fail":
+        monkeypatch.setattr(main, ending, lambda what, *_: sys.exit(what))
+    with pytest.raises(SystemExit, match=f"^{meant}"):
         main.main()
 
 
