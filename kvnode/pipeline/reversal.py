@@ -23,7 +23,7 @@ from kvnode.pipeline.changes import Change, Digest, changes_between
 from kvnode.pipeline.collector import Collector, Contents, Record
 from kvnode.pipeline.comparison import Comparison, Target, existence_guards
 from kvnode.pipeline.conflicts import Conflicts
-from kvnode.pipeline.errors import OptionError, PipelineError, check_revision
+from kvnode.pipeline.errors import CompactedReadError, OptionError, PipelineError, check_revision
 from kvnode.pipeline.keys import printable
 from kvnode.pipeline.progress import Progress
 from kvnode.pipeline.spool import Spool
@@ -71,8 +71,7 @@ def read_steps(
     before_first = max(1, first - 1)
     client = (past.excerpt(target.prefix, before_first, last) if isinstance(past, RecordedPast)
               else past)
-    for revision in (last, before_first):      # reports a future or a compacted revision
-        StoreReader(client, revision, keys_only=True).find([target.prefix or b"\0"])
+    _check_readable(client, target.prefix, before_first, last)
     wanted = set(chain(*ranges))
     digest = Digest()
     collector = _StepCollector(target.prefix, progress)
@@ -111,6 +110,22 @@ def _ranges(revisions: Revisions) -> list[range]:
     if not ranges:
         raise OptionError("a revert needs a revision; `kvnode history` lists them")
     return ranges
+
+
+def _check_readable(client: Client | Excerpt, prefix: bytes, oldest: int, newest: int) -> None:
+    """Raises PipelineError if one of the two revisions is compacted, or does not exist yet."""
+    try:
+        for revision in (newest, oldest):
+            StoreReader(client, revision, keys_only=True).find([prefix or b"\0"])
+    except CompactedReadError:
+        try:        # Unlike a read, a replay tells how far the compaction went.
+            next(client.past_events(*prefix_range(prefix), start_revision=oldest), None)
+        except CompactedError as error:
+            raise CompactedReadError(
+                "the values before that change have been compacted, so only revision "
+                f"{error.revision + 1} and later ones can be reverted; for an older one, name an "
+                "archive with --archive") from error
+        raise
 
 
 def _events(client: Client | Excerpt, prefix: bytes, first: int, last: int) -> Iterator[Event]:

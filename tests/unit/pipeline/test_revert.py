@@ -75,8 +75,15 @@ def test_a_prefix_limits_it(store: StoreUnderTest) -> None:
     store.refused(f"revert {revision} --max-deletes 1")
     store.run(f"revert {revision} --prefix /p")
     assert store.contents() == {"/p2/a": "1"}
-    store.client.compact(revision)
-    assert "compacted" in store.refused(f"revert {revision}")
+
+
+def test_after_a_compaction_it_names_the_oldest_revision_that_works(store: StoreUnderTest) -> None:
+    older, compacted, newer = (store.client.put("a", value).revision for value in "123")
+    store.client.compact(compacted)
+    for revisions in older, compacted, f"{older}-{newer}":
+        assert f"only revision {newer} and later" in store.refused(f"revert {revisions}")
+    store.run(f"revert {newer}")
+    assert store.contents() == {"a": "2"}
 
 
 @pytest.mark.parametrize("ended", [False, True])
