@@ -1,6 +1,6 @@
 """Checks for optional dependencies.
 
-`pip install kvnode` installs only what a client needs. Other parts of kvnode call `need` when they
+Without extras, pip installs only what a client needs. Other parts of kvnode call `need` when they
 are imported, so that the error shows the command that installs the rest.
 """
 
@@ -18,7 +18,9 @@ class MissingExtraError(CallerError, ImportError):
 def need(extra: str, package: str, what: str) -> None:
     """Raises MissingExtraError unless `package`, which belongs to `extra`, is installed."""
     if find_spec(package) is None:
-        raise MissingExtraError(f"{what} needs extra packages: pip install 'kvnode[{extra}]'")
+        # kvnode is not on PyPI. Given only the name, pip could fetch a stranger's package.
+        raise MissingExtraError(f"{what} needs extra packages; install kvnode's wheel again: "
+                                f'pip install "$(ls dist/kvnode-*.whl)[{extra}]"')
 
 
 def need_node_extensions() -> None:

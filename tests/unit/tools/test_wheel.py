@@ -171,7 +171,7 @@ def test_each_extra_is_enough_for_its_commands(dist: Path, tmp_path: Path, extra
         assert packages == {"kvnode", "dnspython", "pyzmq"}
         for command, needed in NEED_AN_EXTRA.items():
             done = installed.run("kvnode", *command.split())
-            assert done.returncode == 1 and f"pip install 'kvnode[{needed}]'" in done.stdout, done
+            assert done.returncode == 1 and f"kvnode-*.whl)[{needed}]" in done.stdout, done
 
 
 @pytest.mark.slow(seconds=180)
