@@ -175,7 +175,8 @@ cdef class LongReads:
         count_work(self.reads.size() // 8)
         for read in self.reads:
             used += (read.state.items_cap + read.txn.range.items_cap) * sizeof(read.state.items[0])
-        return SORT_BYTES_MAX - used if used < SORT_BYTES_MAX else 1
+        cdef size_t allowed = min(<int64_t> SORT_BYTES_MAX, self.writers.accounts.all_max)
+        return allowed - used if used < allowed else 1
 
     # --- starting -------------------------------------------------------------------------------
 

@@ -9,6 +9,7 @@ from __future__ import annotations
 import struct
 
 from kvnode._core.admission.admission import Admission
+from kvnode._core.admission.memory_accounts import MemoryAccounts
 from kvnode._core.gateway.compaction_waiters import CompactionWaiters
 from kvnode._core.gateway.grpc_kv import METHODS, GrpcResponseWriter, KvMethods
 from kvnode._core.gateway.proposer import Proposer
@@ -56,6 +57,7 @@ class OneMember:
         held_bytes_max: int = 96 << 20,
         message_bytes_max: int = 0x7FFFFFFF,
         counters: SharedCounters | None = None,
+        accounts: MemoryAccounts | None = None,
     ) -> None:
         self.store = store or MemStore()
         self.machine = Machine(self.store, MEMBER, CLUSTER)
@@ -63,7 +65,7 @@ class OneMember:
         self.index = self.machine.applied_index
         self.asked = 0
         self.proposals = 0
-        self.sinks = ResponseWriters()
+        self.sinks = ResponseWriters(accounts)
         self.own = OwnResponses()
         self.freed = CompactionWaiters(self.sinks)
         self.sinks.add(self.own)

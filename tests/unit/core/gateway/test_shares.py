@@ -7,6 +7,7 @@ from collections.abc import Callable
 
 import pytest
 
+from kvnode._core.admission.memory_accounts import MemoryAccounts
 from kvnode._core.gateway.lease_calls import LeaseCalls
 from kvnode._core.http2.calls import Calls
 from kvnode._core.mvcc.ranges import RangeReader
@@ -49,6 +50,15 @@ def test_a_sort_pauses(store: MemStore) -> None:
         assert work_of(member.turn) < QUEUE_SHARE
     values = [kv.value for kv in pb.RangeResponse.FromString(call.messages[0]).kvs]
     assert len(values) == 5000 and values == sorted(values)
+
+
+def test_sorts_stay_within_the_memory_for_clients(store: MemStore) -> None:
+    """Each sort takes 1 MB. Those that don't fit are refused, and the others finish."""
+    member = OneMember(store, accounts=MemoryAccounts(all_max=4 << 20))
+    read = pb.RangeRequest(key=b"a/", range_end=b"a0", limit=1, sort_order="DESCEND")
+    calls = [member.start("KV/Range", read.SerializeToString()) for _ in range(8)]
+    member.run()
+    assert {call.text for call in calls} == {"", "etcdserver: too many requests"}
 
 
 def test_many_clients_share_a_turn(store: MemStore) -> None:
