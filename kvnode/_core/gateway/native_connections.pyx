@@ -70,6 +70,22 @@ cdef void free_data(void *data, void *hint) noexcept nogil:
     free(sent)                   # the data follows it in the same block
 
 
+cdef bint allocate_counted(NativeConnections connections, Conn *conn, zmq_msg *m,
+                           size_t n) noexcept:
+    """Creates a message for a header and n bytes. Returns False if there is no memory."""
+    if n < COUNTED_BYTES:
+        return connections.z.init_size(m, HEADER_BYTES + n) == 0
+    cdef Sent *sent = <Sent *> malloc(sizeof(Sent) + HEADER_BYTES + n)
+    if sent == NULL:
+        return False
+    sent[0] = Sent(&conn.queued, HEADER_BYTES + n)
+    if connections.z.init_data(m, sent + 1, sent.n, free_data, sent) < 0:
+        free(sent)
+        return False
+    kv_count(&conn.queued, sent.n)
+    return True
+
+
 cdef void free_buffers(Conn *conn) noexcept:
     kv_buf_free(&conn.out)
     kv_buf_free(&conn.long_out)
@@ -248,7 +264,7 @@ cdef class NativeConnections(ResponseWriter):
     cdef bint send_ident(self, Conn *conn) noexcept:
         cdef zmq_msg m
         self.sends += 1
-        self.z.init_size(&m, 5)
+        self.z.init_size(&m, 5)      # so short a message allocates nothing
         cdef uint8_t *dst = <uint8_t *> self.z.data(&m)
         dst[0] = 0
         kv_store_u32(dst + 1, conn.rid)
@@ -257,23 +273,16 @@ cdef class NativeConnections(ResponseWriter):
     cdef bint send_counted(self, Conn *conn, int op, uint32_t count, const uint8_t *p,
                            size_t n) noexcept:
         """Sends a header and a copy of n bytes, which count in `queued` while libzmq holds them.
-        Returns False if the socket is full or the client is gone."""
+        Returns False if the socket is full, there is no memory, or the client is gone."""
         cdef zmq_msg m
-        cdef Sent *sent = NULL
-        if kv_count(&conn.queued, 0) > QUEUED_MAX:
+        if kv_count(&conn.queued, 0) > QUEUED_MAX or not allocate_counted(self, conn, &m, n):
             return False
         if not self.send_ident(conn):
-            if self.z.err() != EAGAIN:
+            is_gone = self.z.err() != EAGAIN
+            self.z.close(&m)
+            if is_gone:
                 self.drop(conn)
             return False
-        if n >= COUNTED_BYTES:
-            sent = <Sent *> malloc(sizeof(Sent) + HEADER_BYTES + n)
-        if sent != NULL:
-            sent[0] = Sent(&conn.queued, HEADER_BYTES + n)
-            kv_count(&conn.queued, sent.n)
-            self.z.init_data(&m, sent + 1, sent.n, free_data, sent)
-        else:
-            self.z.init_size(&m, HEADER_BYTES + n)
         memcpy(write_header(<uint8_t *> self.z.data(&m), op, count), p, n)
         conn.blocked_us = self.now_us
         if not self.send_frame(&m, 0):
@@ -314,12 +323,15 @@ cdef class NativeConnections(ResponseWriter):
         return True
 
     cdef bint send_plain(self, Conn *conn, int op, bytes body) noexcept:
-        """Sends a message without items at once. It is lost if the socket is full. Returns False
-        if the client is gone."""
+        """Sends a message without items at once. It is lost if the socket is full or there is no
+        memory. Returns False if the client is gone."""
         cdef zmq_msg m
+        if self.z.init_size(&m, HEADER_BYTES + len(body)) < 0:
+            return True
         if not self.send_ident(conn):
-            return self.z.err() == EAGAIN
-        self.z.init_size(&m, HEADER_BYTES + len(body))
+            is_full = self.z.err() == EAGAIN
+            self.z.close(&m)
+            return is_full
         memcpy(write_header(<uint8_t *> self.z.data(&m), op, 0), <char *> body, len(body))
         return self.send_frame(&m, 0)
 

@@ -20,6 +20,8 @@ Invariants:
   8. Under a memory limit, a delete that can't fit is refused. Other deletes, and revokes, count as
      scans by their share of the memory. So those that reach the log together fit together.
      They wait for their estimate, which counts towards their client's share of a turn.
+  9. After a failed allocation, a buffer may hold part of a request. Its `err` stays set, so `seal`
+     raises MemoryError, and the gateway restarts.
 
 envelope.pyx describes the layout of groups and results.
 """
@@ -33,12 +35,12 @@ from libcpp.algorithm cimport stable_sort
 from kvnode._core.auth.grants cimport GRANTS_UNDECIDED, grants_request
 from kvnode._core.bytes.buf cimport (
     kv_arena, kv_arena_free, kv_arena_init, kv_arena_reset, kv_buf_clear, kv_buf_free,
-    kv_buf_trim, kv_put_bytes, kv_rd, kv_rd_init, kv_slice, kv_store_u32,
+    kv_buf_trim, kv_put_bytes, kv_rd, kv_rd_init, kv_slice,
 )
 from kvnode._core.bytes.slices cimport slice_of
 from kvnode._core.codec.envelope cimport (
-    ENV_FORMAT_FIRST, ENV_ITEM, FLAG_CLIENT_SESSION, STATE_REFUSED, Group, Request, Result,
-    ResultGroup, env_add_request, env_begin_batch, env_next_group, env_next_request,
+    ENV_FORMAT_FIRST, ENV_ITEM, FLAG_CLIENT_SESSION, STATE_REFUSED, Group, GroupHeader, Request,
+    Result, ResultGroup, env_add_request, env_begin_batch, env_next_group, env_next_request,
     env_open_group, env_put_request, env_read_head, env_requests, env_set_groups, res_next,
     res_next_group, res_results,
 )
@@ -435,6 +437,7 @@ cdef class Proposer:
         if count > 1:
             slot.many = <RequestHandle *> malloc(count * sizeof(RequestHandle))
             if slot.many == NULL:
+                self.batch.err = True        # the group is counted, but has no header
                 raise MemoryError
             memcpy(slot.many, refs, count * sizeof(RequestHandle))
         memset(&group, 0, sizeof(Group))
@@ -450,7 +453,10 @@ cdef class Proposer:
             group.stored_max = 1             # no room, so deletes store no message; 0 is no limit
         elif self.counters is not None:
             group.stored_max = self.counters.load(COUNTER_STORED_MAX)
-        return env_open_group(&self.batch, &group)
+        cdef size_t at = env_open_group(&self.batch, &group)
+        if self.batch.err:
+            raise MemoryError
+        return at
 
     cdef int add_own(self, const RequestHandle *ref, const Request *request) except -1:
         """Queues a valid request for the gateway's own session."""
@@ -467,6 +473,8 @@ cdef class Proposer:
     cdef int close_own(self) except -1:
         """Writes the queued requests of the gateway's own session to the proposal as one group."""
         cdef Origin origin = Origin(self.own_session, 0, 0)
+        if self.own_body.err:
+            raise MemoryError
         if self.own_refs.empty():
             return 0
         if self.own_session:
@@ -475,10 +483,11 @@ cdef class Proposer:
             self.own_sequence += 1
             origin.lowest = dereference(self.own_open.begin())
         cdef size_t at = self.open_group(self.own_refs.data(), self.own_refs.size(), origin, 0)
+        cdef GroupHeader *header = <GroupHeader *> (self.batch.p + at)
+        header.count = self.own_refs.size()
+        header.size = self.own_body.n
         # The requests are already in the envelope's format.
         kv_put_bytes(&self.batch, self.own_body.p, self.own_body.n)
-        kv_store_u32(self.batch.p + at + 4, <uint32_t> self.own_refs.size())
-        kv_store_u32(self.batch.p + at + 8, <uint32_t> self.own_body.n)
         self.own_refs.clear()
         kv_buf_trim(&self.own_body, 1 << 20)
         return 0

@@ -534,6 +534,7 @@ cdef int exec_request(Executor *executor, const Request *request, uint32_t user,
                               request.kind, request.body)
     code = code or dispatch(executor, request.kind, request.body, user, out)
     writer_end(&executor.writer)
+    check_memory(executor.tail.err)
     cdef bint partial = code == CODE_OK and (executor.partial
                                              or executor.tail.n > OUTCOME_BYTES_MAX)
     kv_put_varint(outcome, code)
@@ -545,6 +546,6 @@ cdef int exec_request(Executor *executor, const Request *request, uint32_t user,
         kv_put_bytes(outcome, executor.tail.p, 1)      # only `succeeded`
     if code != CODE_OK and out != NULL:
         out.n = at
-    check_memory(executor.tail.err or outcome.err or (out != NULL and out.err != 0))
+    check_memory(outcome.err or (out != NULL and out.err != 0))
     reset_request(executor)
     return code
