@@ -19,6 +19,7 @@ from types import FrameType
 
 import pytest
 
+from kvnode._core.shared.counters import WRITING
 from kvnode.base.codes import Code
 from kvnode.raft.node import Node
 from kvnode.server.consensus import consensus, entry_path
@@ -158,6 +159,25 @@ def test_a_client_that_changes_members_waits_for_no_timer(
             count(sim, one, PUT)
             count(sim, other, sent)
             assert sim.world.now - started < 20 * MS, "it waited for a timer"
+
+
+def test_a_write_waits_for_no_timer_after_the_log_was_shortened(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    """The write gets an index that a replaced entry had while this member was unused."""
+    with quiet_cluster() as sim:
+        deposed = sim.first
+        sim.network.isolate(deposed.id, [one.id for one in sim.others], inward=True, outward=True)
+        for _ in range(10):
+            deposed.node.propose(b"")
+        sim.until(sim.has_new_leader, 10)
+        deposed.counters.set_bit(WRITING, 1, True)      # a second gateway writes without a pause
+        sim.network.restore()
+        sim.wait(1)
+        monkeypatch.setattr(entry_path, "LAG_SECONDS", 0.5)
+        started = sim.world.now
+        count(sim, deposed, PUT)
+        assert sim.world.now - started < 20 * MS, "it waited for a timer"
 
 
 @pytest.mark.slow(seconds=3)

@@ -120,6 +120,8 @@ class EntryPath:
         node = self._node
         small = ready.entry_bytes <= self.small_bytes
         self._counters.set(COMMIT, node.log.handed_applying | (SOLE if node.sole_voter else 0))
+        if ready.entries:           # they may have replaced others
+            self._before_writes = min(self._before_writes, ready.entries[0].index - 1)
         if ready.committed is not None:
             self.feed_applier()     # first, because clients are waiting for these entries
         if ready.messages:
