@@ -154,13 +154,13 @@ cdef class Walk:
     cdef bint next(self, kv_slice *key, kv_slice *value) except -1 nogil:
         cdef kv_buf *previous = &self.previous_key
         while self.depth >= 0:
-            s = &self.steps[self.depth]
-            page = <const PageHeader *>s.page.p
-            if s.at == page.count:
+            step = &self.steps[self.depth]
+            page = <const PageHeader *>step.page.p
+            if step.at == page.count:
                 self.depth -= 1
                 continue
-            entry = <const LeafEntry *>(page + 1) + s.at
-            s.at += 1
+            entry = <const LeafEntry *>(page + 1) + step.at
+            step.at += 1
             if page.kind == BOLT_BRANCH:
                 self.open_page((<const BranchEntry *>entry).child)
                 continue

@@ -7,7 +7,7 @@ Four buckets come from the store's trees:
 
     key      u64 BE main, '_', u64 BE sub, 't' if it is a tombstone -> the KeyValue message, which
              for a tombstone only has the key
-    lease    u64 BE lease -> lease_messages.Lease: id, granted seconds, remaining seconds
+    lease    u64 BE lease -> leasepb.Lease: id, granted seconds, remaining seconds
     kvnode   "s", u64 BE session -> the stored session. etcd ignores this bucket
     kvnode_stamps   u64 BE revision -> the mvccpb.Stamp of all records from there to the next
              entry. The last entry is empty, so revisions that etcd adds get no stamp. etcd ignores
@@ -28,7 +28,7 @@ from libc.string cimport memcpy
 from kvnode._core.bytes.buf cimport (
     kv_buf, kv_buf_clear, kv_buf_free, kv_load_u32, kv_slice, kv_store_be64, kv_varint_size,
 )
-from kvnode._core.bytes.protobuf_fields cimport write_int_field
+from kvnode._core.bytes.protobuf_fields cimport WIRE_VARINT, write_int_field
 from kvnode._core.bytes.slices cimport slice_of
 from kvnode._core.codec.stamp_messages cimport StampMessage, put_stamp
 from kvnode._core.etcd_files.bolt_writer cimport PAGE_BYTES, BoltWriter
@@ -48,6 +48,15 @@ from kvnode.base.errors import CorruptionError, DiskError
 cdef enum:
     REVISION_BYTES = 17
     RELEASE_BYTES = 2 << 20    # bytes read between releases; reading one page may map 16
+
+    # Offsets in the header of a record (mvcc/records).
+    RECORD_FLAGS_AT = 5
+    RECORD_KV_BYTES_AT = 20
+
+    # etcd's leasepb.Lease. It occurs only in files, so kvnode/proto has no schema for it.
+    TAG_LEASE_ID = 1 << 3 | WIRE_VARINT
+    TAG_LEASE_TTL = 2 << 3 | WIRE_VARINT
+    TAG_LEASE_REMAINING_TTL = 3 << 3 | WIRE_VARINT
 
 STAMPS = b"kvnode_stamps"
 TREES = {b"key": TREE_REVS, b"lease": TREE_LEASES, b"kvnode": TREE_SESSIONS, STAMPS: TREE_REVS}
@@ -183,9 +192,9 @@ cdef class Exporter:
             return 0
         if value.n < REC_HEAD_BYTES:
             self.fail(REC_CORRUPT)
-        cdef bint tombstone = (value.p[5] & REC_TOMBSTONE) != 0
+        cdef bint tombstone = (value.p[RECORD_FLAGS_AT] & REC_TOMBSTONE) != 0
         if self.pages.counting:
-            message = kv_slice(NULL, kv_load_u32(value.p + 20))
+            message = kv_slice(NULL, kv_load_u32(value.p + RECORD_KV_BYTES_AT))
             if tombstone:              # etcd's tombstones have no mod_revision field
                 message.n -= 1 + kv_varint_size(self.revision)
         else:
@@ -198,8 +207,11 @@ cdef class Exporter:
         kv_store_be64(name, self.revision)
         name[8] = c"_"
         kv_store_be64(name + 9, sub)
-        name[17] = c"t"
-        self.pages.add(kv_slice(&name[0], REVISION_BYTES + tombstone), message)
+        cdef size_t name_bytes = REVISION_BYTES
+        if tombstone:
+            name[name_bytes] = c"t"
+            name_bytes += 1
+        self.pages.add(kv_slice(&name[0], name_bytes), message)
 
     cdef int add_stamp(self, kv_slice key, kv_slice value) except -1 nogil:
         """add_record has already checked the record."""
@@ -229,9 +241,9 @@ cdef class Exporter:
         cdef int64_t id
         cdef Lease lease
         self.check(decode_lease_record(key, value, &id, &lease))
-        cdef uint8_t *end = write_int_field(message, 0x08, id)
-        end = write_int_field(end, 0x10, lease.ttl)
-        end = write_int_field(end, 0x18, lease.remaining)
+        cdef uint8_t *end = write_int_field(message, TAG_LEASE_ID, id)
+        end = write_int_field(end, TAG_LEASE_TTL, lease.ttl)
+        end = write_int_field(end, TAG_LEASE_REMAINING_TTL, lease.remaining)
         self.pages.add(key, kv_slice(&message[0], end - message))
 
     cdef int add_session(self, kv_slice key, kv_slice value) except -1 nogil:

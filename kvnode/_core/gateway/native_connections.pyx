@@ -70,16 +70,16 @@ cdef void free_data(void *data, void *hint) noexcept nogil:
     free(sent)                   # the data follows it in the same block
 
 
-cdef bint allocate_counted(NativeConnections connections, Conn *conn, zmq_msg *m,
+cdef bint allocate_counted(NativeConnections connections, Conn *conn, zmq_msg *message,
                            size_t n) noexcept:
     """Creates a message for a header and n bytes. Returns False if there is no memory."""
     if n < COUNTED_BYTES:
-        return connections.z.init_size(m, HEADER_BYTES + n) == 0
+        return connections.z.init_size(message, HEADER_BYTES + n) == 0
     cdef Sent *sent = <Sent *> malloc(sizeof(Sent) + HEADER_BYTES + n)
     if sent == NULL:
         return False
     sent[0] = Sent(&conn.queued, HEADER_BYTES + n)
-    if connections.z.init_data(m, sent + 1, sent.n, free_data, sent) < 0:
+    if connections.z.init_data(message, sent + 1, sent.n, free_data, sent) < 0:
         free(sent)
         return False
     kv_count(&conn.queued, sent.n)
@@ -244,48 +244,48 @@ cdef class NativeConnections(ResponseWriter):
         cdef vector[Conn *] todo
         cdef bint retry = False
         todo.swap(self.active)
-        for c in todo:
-            if c.used and (c.responses or c.long_out.n):
-                if not c.blocked:
-                    c.blocked_us = self.now_us
-                c.blocked = not self.send_responses(c)
-            c.active = c.used and (self.charge(c) or c.blocked)
-            if c.active:
-                self.active.push_back(c)
-                retry = retry or c.blocked or not c.account.waiting.empty()
+        for conn in todo:
+            if conn.used and (conn.responses or conn.long_out.n):
+                if not conn.blocked:
+                    conn.blocked_us = self.now_us
+                conn.blocked = not self.send_responses(conn)
+            conn.active = conn.used and (self.charge(conn) or conn.blocked)
+            if conn.active:
+                self.active.push_back(conn)
+                retry = retry or conn.blocked or not conn.account.waiting.empty()
         return retry
 
-    cdef bint send_frame(self, zmq_msg *m, int flags) noexcept:
-        if self.z.send(m, self.sock, ZMQ_DONTWAIT_ | flags) < 0:
-            self.z.close(m)
+    cdef bint send_frame(self, zmq_msg *message, int flags) noexcept:
+        if self.z.send(message, self.sock, ZMQ_DONTWAIT_ | flags) < 0:
+            self.z.close(message)
             return False
         return True
 
     cdef bint send_ident(self, Conn *conn) noexcept:
-        cdef zmq_msg m
+        cdef zmq_msg message
         self.sends += 1
-        self.z.init_size(&m, 5)      # so short a message allocates nothing
-        cdef uint8_t *dst = <uint8_t *> self.z.data(&m)
+        self.z.init_size(&message, 5)      # so short a message allocates nothing
+        cdef uint8_t *dst = <uint8_t *> self.z.data(&message)
         dst[0] = 0
         kv_store_u32(dst + 1, conn.rid)
-        return self.send_frame(&m, ZMQ_SNDMORE_)
+        return self.send_frame(&message, ZMQ_SNDMORE_)
 
     cdef bint send_counted(self, Conn *conn, int op, uint32_t count, const uint8_t *p,
                            size_t n) noexcept:
         """Sends a header and a copy of n bytes, which count in `queued` while libzmq holds them.
         Returns False if the socket is full, there is no memory, or the client is gone."""
-        cdef zmq_msg m
-        if kv_count(&conn.queued, 0) > QUEUED_MAX or not allocate_counted(self, conn, &m, n):
+        cdef zmq_msg message
+        if kv_count(&conn.queued, 0) > QUEUED_MAX or not allocate_counted(self, conn, &message, n):
             return False
         if not self.send_ident(conn):
             is_gone = self.z.err() != EAGAIN
-            self.z.close(&m)
+            self.z.close(&message)
             if is_gone:
                 self.drop(conn)
             return False
-        memcpy(write_header(<uint8_t *> self.z.data(&m), op, count), p, n)
+        memcpy(write_header(<uint8_t *> self.z.data(&message), op, count), p, n)
         conn.blocked_us = self.now_us
-        if not self.send_frame(&m, 0):
+        if not self.send_frame(&message, 0):
             self.drop(conn)
         return conn.used
 
@@ -315,9 +315,10 @@ cdef class NativeConnections(ResponseWriter):
             kv_buf_init(&conn.out)
             conn.responses = 0
             return self.send_pieces(conn)
-        if conn.responses and not self.send_counted(conn, OP_RESPONSES, conn.responses, conn.out.p
-                                                    + HEADER_BYTES, conn.out.n - HEADER_BYTES):
-            return False
+        if conn.responses:
+            if not self.send_counted(conn, OP_RESPONSES, conn.responses,
+                                     conn.out.p + HEADER_BYTES, conn.out.n - HEADER_BYTES):
+                return False
         kv_buf_trim(&conn.out, OUT_KEEP_BYTES)
         conn.responses = 0
         return True
@@ -325,15 +326,15 @@ cdef class NativeConnections(ResponseWriter):
     cdef bint send_plain(self, Conn *conn, int op, bytes body) noexcept:
         """Sends a message without items at once. It is lost if the socket is full or there is no
         memory. Returns False if the client is gone."""
-        cdef zmq_msg m
-        if self.z.init_size(&m, HEADER_BYTES + len(body)) < 0:
+        cdef zmq_msg message
+        if self.z.init_size(&message, HEADER_BYTES + len(body)) < 0:
             return True
         if not self.send_ident(conn):
             is_full = self.z.err() == EAGAIN
-            self.z.close(&m)
+            self.z.close(&message)
             return is_full
-        memcpy(write_header(<uint8_t *> self.z.data(&m), op, 0), <char *> body, len(body))
-        return self.send_frame(&m, 0)
+        memcpy(write_header(<uint8_t *> self.z.data(&message), op, 0), <char *> body, len(body))
+        return self.send_frame(&message, 0)
 
     # --- connections ----------------------------------------------------------------------------
 
@@ -362,7 +363,8 @@ cdef class NativeConnections(ResponseWriter):
         cdef NativeSocket socket = self.socket_of[conn.number]
         # A closed connection's last messages carry a descriptor that may have a new owner. So a
         # fault counts only if the ROUTER still knows the sender.
-        socket.faults += self.drop_with_error(conn, code, text)
+        if self.drop_with_error(conn, code, text):
+            socket.faults += 1
         if socket.faults > FAULTS_MAX and not socket.ended:
             metrics.CLIENTS_ENDED.add()
             socket.end()
@@ -419,24 +421,24 @@ cdef class NativeConnections(ResponseWriter):
         been silent or blocked for SILENT_MS. Returns how many."""
         cdef size_t before = self.by_rid.size()
         cdef uint64_t timeout_us
-        for c in self.conns:
-            timeout_us = 1000 * (SILENT_MS if c.accepted else HELLO_MS)
-            if self.sockets.emptied and (<NativeSocket> self.socket_of[c.number]).fd < 0:
-                self.drop(c)
-            elif c.used and c.blocked and now_us > c.blocked_us + 1000 * SILENT_MS:
+        for conn in self.conns:
+            timeout_us = 1000 * (SILENT_MS if conn.accepted else HELLO_MS)
+            if self.sockets.emptied and (<NativeSocket> self.socket_of[conn.number]).fd < 0:
+                self.drop(conn)
+            elif conn.used and conn.blocked and now_us > conn.blocked_us + 1000 * SILENT_MS:
                 metrics.CLIENTS_ENDED.add()
-                self.disconnect(c)
-            elif c.used and not c.inflight and now_us > c.seen_us + timeout_us:
+                self.disconnect(conn)
+            elif conn.used and not conn.inflight and now_us > conn.seen_us + timeout_us:
                 # Without the error, a client that only reads a stream would never notice.
-                self.drop_with_error(c, CODE_TIMEOUT, b"silent for too long" if c.accepted
+                self.drop_with_error(conn, CODE_TIMEOUT, b"silent for too long" if conn.accepted
                                      else b"no HELLO could be accepted in time")
         return before - self.by_rid.size()
 
     def leave(self) -> None:
         """Notifies all clients that this gateway is about to exit."""
-        for c in self.conns:
-            if c.used and c.accepted:
-                self.send_plain(c, OP_LEAVING, b"")
+        for conn in self.conns:
+            if conn.used and conn.accepted:
+                self.send_plain(conn, OP_LEAVING, b"")
 
     @property
     def connections(self) -> int:

@@ -103,14 +103,14 @@ cdef class NativeRequests:
         cdef NativeConnections connections = self.conns
         cdef NativeSocket sock
         cdef int64_t unread
-        for c in connections.conns:
-            if c.used and c.accepted:
-                sock = connections.socket_of[c.number]
+        for conn in connections.conns:
+            if conn.used and conn.accepted:
+                sock = connections.socket_of[conn.number]
                 unread = sock.read - sock.delivered
-                if key_of(c) in self.backlogs:
-                    unread += (<Backlog> self.backlogs[key_of(c)]).holder.size
-                if self.should_wait(<int64_t> (c.inflight + c.long_in.n) + unread):
-                    connections.send_plain(c, OP_RECEIVING, b"")
+                if key_of(conn) in self.backlogs:
+                    unread += (<Backlog> self.backlogs[key_of(conn)]).holder.size
+                if self.should_wait(<int64_t> (conn.inflight + conn.long_in.n) + unread):
+                    connections.send_plain(conn, OP_RECEIVING, b"")
 
     def drain(self, uint64_t now_us, int most=4096, int64_t pending_max=INT64_MAX) -> int:
         """Processes up to `most` messages, or a share of the work, and returns their number.
@@ -181,7 +181,7 @@ cdef class NativeRequests:
         return 0
 
     cdef int resume(self, Conn *conn, Backlog backlog) except -1:
-        """Does a share of a backlog that is not listed, and lists what is left."""
+        """Handles part of a backlog that was taken from `backlogs`, and puts the rest back."""
         cdef uint64_t until = work_done() + QUEUE_WORK
         cdef bytes message
         cdef Backlog successor
@@ -249,11 +249,11 @@ cdef class NativeRequests:
         if header == NULL:
             return connections.fail(
                 conn, CODE_MALFORMED,
-                b"a message must start with the 32-byte header, " b"whose first bytes are KVN1")
+                b"a message must start with the 32-byte header, whose first bytes are KVN1")
         p += HEADER_BYTES
         n -= HEADER_BYTES
-        if (header.opcode == OP_HELLO and n > PIECE_BYTES
-                or header.opcode == OP_PING and n > PING_BYTES):
+        if ((header.opcode == OP_HELLO and n > PIECE_BYTES)
+                or (header.opcode == OP_PING and n > PING_BYTES)):
             connections.fail(conn, CODE_MALFORMED, b"a HELLO or PING is too large")
         elif header.opcode == OP_HELLO and connections.accounts.exhausted:
             connections.fail(conn, CODE_TOO_MANY_REQUESTS, b"the gateway is out of memory")
@@ -272,7 +272,7 @@ cdef class NativeRequests:
                 connections.send_plain(conn, OP_PONG, p[:n])
         elif header.opcode == OP_GOODBYE:
             connections.drop(conn)
-        elif header.opcode == OP_CANCEL and n < 4 or header.opcode == OP_TAKEN and n < 8:
+        elif (header.opcode == OP_CANCEL and n < 4) or (header.opcode == OP_TAKEN and n < 8):
             connections.fail(conn, CODE_MALFORMED, b"message is truncated")
         elif header.opcode == OP_TAKEN:
             self.streams.widen(conn, kv_load_u32(p), kv_load_u32(p + 4))
@@ -369,7 +369,7 @@ cdef class NativeRequests:
             count_work(WORK_REQUEST + item.size // DECODED_PER_WORK)
             self.on_item(conn, item, Origin(header.session, item.sequence, header.lowest), p + at)
             if not conn.used:
-                return 0                         # it was disconnected at its memory limit
+                return False                     # it was disconnected at its memory limit
             at += item.size
         if (conn.account.in_bytes > connections.accounts.one_max // 2
                 and connections.accounts.full(conn.account)):
@@ -378,11 +378,12 @@ cdef class NativeRequests:
             connections.disconnect(conn)
         elif at != n:
             connections.fail(conn, CODE_MALFORMED, b"bytes after the last item")
-        return 0
+        return False
 
     cdef int on_item(self, Conn *conn, const Item *item, Origin origin, const uint8_t *p) except -1:
-        cdef RequestHandle ref = self.conns.handle(conn.number, conn.generation, item.id, item.size
-                                                   + ITEM_BYTES, conn.account.number, conn.user)
+        cdef RequestHandle ref = self.conns.handle(
+            conn.number, conn.generation, item.id, item.size + ITEM_BYTES, conn.account.number,
+            conn.user)
         ref.arrived_us = self.conns.now_us
         # native_admin makes stricter checks for administration.
         cdef int code = self.proposer.admission.admit(

@@ -68,6 +68,7 @@ cdef extern from *:
     void kv_own_reset_limit(nghttp2_option *option) noexcept
 
 cdef enum:
+    FRAME_HEADER_BYTES = 9
     READ_BYTES = 262144
     PIECE_BYTES = 2048             # the work is checked after this much input
     SHORT_READ_BYTES = 16384       # for a connection that may have to pause
@@ -126,11 +127,11 @@ cdef int cb_begin_headers(nghttp2_session *session, const nghttp2_frame *frame,
 
 cdef int cb_header(nghttp2_session *session, const nghttp2_frame *frame, const uint8_t *name,
                    size_t n, const uint8_t *value, size_t m, uint8_t flags, void *user) noexcept:
-    cdef Stream *s = (<Connection> user).headers.stream
-    if s == NULL or s.id != frame.hd.stream_id or s.reset:
+    cdef Stream *stream = (<Connection> user).headers.stream
+    if stream == NULL or stream.id != frame.hd.stream_id or stream.reset:
         return 0
     try:
-        return (<Connection> user).on_header(s, kv_slice(name, n), kv_slice(value, m))
+        return (<Connection> user).on_header(stream, kv_slice(name, n), kv_slice(value, m))
     except BaseException as error:
         return defer_error(user, error)
 
@@ -155,28 +156,28 @@ cdef int cb_frame(nghttp2_session *session, const nghttp2_frame *frame, void *us
         return defer_error(user, error)
 
 
-cdef inline int64_t event_bytes(const Stream *s) noexcept:      # only events are shared segments
-    return 0 if s == NULL else max(0, <int64_t> (s.queued + s.out_at - s.out.n))
+cdef inline int64_t event_bytes(const Stream *stream) noexcept:     # only events are not in `out`
+    return 0 if stream == NULL else max(0, <int64_t> (stream.queued + stream.out_at - stream.out.n))
 
 
 cdef int cb_data(nghttp2_session *session, uint8_t flags, int32_t stream_id, const uint8_t *p,
                  size_t n, void *user) noexcept:
-    cdef Connection c = <Connection> user
-    cdef Stream *s = stream_of(session, stream_id)
+    cdef Connection conn = <Connection> user
+    cdef Stream *stream = stream_of(session, stream_id)
     nghttp2_session_consume_connection(session, n)
-    if s == NULL or not is_open(s) or c.closing:
+    if stream == NULL or not is_open(stream) or conn.closing:
         return 0
     try:
-        c.http2.feed(s, p, n)
-        return c.refuse_over_limit(s) if c.must_refuse() else 0
+        conn.http2.feed(stream, p, n)
+        return conn.refuse_over_limit(stream) if conn.must_refuse() else 0
     except BaseException as error:
         return defer_error(user, error)
 
 
 cdef int cb_close(nghttp2_session *session, int32_t stream_id, uint32_t code, void *user) noexcept:
-    cdef Stream *s = stream_of(session, stream_id)
+    cdef Stream *stream = stream_of(session, stream_id)
     try:
-        return (<Connection> user).close_stream(s) if s != NULL else 0
+        return (<Connection> user).close_stream(stream) if stream != NULL else 0
     except BaseException as error:
         return defer_error(user, error)
 
@@ -184,38 +185,38 @@ cdef int cb_close(nghttp2_session *session, int32_t stream_id, uint32_t code, vo
 cdef ssize_t size_data(nghttp2_session *session, int32_t stream_id, uint8_t *buf, size_t length,
                        uint32_t *flags, nghttp2_data_source *source, void *user) noexcept:
     """Returns the size of a stream's next DATA frame. `send_data` copies its bytes."""
-    cdef Stream *s = stream_of(session, stream_id)
+    cdef Stream *stream = stream_of(session, stream_id)
     cdef nghttp2_nv trailers[2]
-    if s == NULL or s.truncated and s.queued == 0:
+    if stream == NULL or (stream.truncated and stream.queued == 0):
         return NGHTTP2_ERR_TEMPORAL_CALLBACK_FAILURE
-    length = min(length, s.queued)
+    length = min(length, stream.queued)
     flags[0] = NGHTTP2_DATA_FLAG_NO_COPY
-    if length == s.queued and s.finished and not s.truncated:
+    if length == stream.queued and stream.finished and not stream.truncated:
         flags[0] |= NGHTTP2_DATA_FLAG_EOF
-        if not s.route.raw:
+        if not stream.route.raw:
             flags[0] |= NGHTTP2_DATA_FLAG_NO_END_STREAM
-            nghttp2_submit_trailer(session, s.id, trailers, fill_trailers(trailers, s))
+            nghttp2_submit_trailer(session, stream.id, trailers, fill_trailers(trailers, stream))
     elif length == 0:
-        s.deferred = True
+        stream.deferred = True
         return NGHTTP2_ERR_DEFERRED
     return length
 
 
 cdef int send_data(nghttp2_session *session, nghttp2_frame *frame, const uint8_t *head,
                    size_t length, nghttp2_data_source *source, void *user) noexcept:
-    cdef Connection c = <Connection> user
-    cdef Stream *s = stream_of(session, frame.hd.stream_id)
-    if c.http2.scratch.n >= WRITE_BYTES:
+    cdef Connection conn = <Connection> user
+    cdef Stream *stream = stream_of(session, frame.hd.stream_id)
+    if conn.http2.scratch.n >= WRITE_BYTES:
         return NGHTTP2_ERR_WOULDBLOCK
-    if s == NULL or s.queued < length:
+    if stream == NULL or stream.queued < length:
         return NGHTTP2_ERR_TEMPORAL_CALLBACK_FAILURE
-    cdef uint8_t *d = kv_buf_grow(&c.http2.scratch, 9 + length)
-    if d == NULL:
+    cdef uint8_t *dst = kv_buf_grow(&conn.http2.scratch, FRAME_HEADER_BYTES + length)
+    if dst == NULL:
         return NGHTTP2_ERR_CALLBACK_FAILURE
-    memcpy(d, head, 9)
-    c.http2.take_output(s, d + 9, length)
+    memcpy(dst, head, FRAME_HEADER_BYTES)
+    conn.http2.take_output(stream, dst + FRAME_HEADER_BYTES, length)
     # A client may send a ping for each DATA frame: grpc-go measures bandwidth that way.
-    c.sent_since_ping = True
+    conn.sent_since_ping = True
     return 0
 
 
@@ -224,11 +225,10 @@ cdef int cb_sent(nghttp2_session *session, const nghttp2_frame *frame, void *use
 
     This cannot happen earlier, because nghttp2 sends no headers on a stream with a pending reset.
     """
-    cdef Stream *s
     if frame.hd.type <= NGHTTP2_HEADERS and frame.hd.flags & NGHTTP2_FLAG_END_STREAM:
-        s = stream_of(session, frame.hd.stream_id)
-        if s != NULL and not s.half_closed:
-            nghttp2_submit_rst_stream(session, NGHTTP2_FLAG_NONE, s.id, NGHTTP2_NO_ERROR)
+        stream = stream_of(session, frame.hd.stream_id)
+        if stream != NULL and not stream.half_closed:
+            nghttp2_submit_rst_stream(session, NGHTTP2_FLAG_NONE, stream.id, NGHTTP2_NO_ERROR)
     return 0
 
 
@@ -256,13 +256,13 @@ provider.read_callback = size_data
 # --- header fields --------------------------------------------------------------------------------
 
 
-cdef size_t fill_trailers(nghttp2_nv *fields, Stream *s) noexcept:
+cdef size_t fill_trailers(nghttp2_nv *fields, Stream *stream) noexcept:
     """Fills in two fields and returns how many of them to send."""
-    cdef int status = s.status if 0 <= s.status < GRPC_CODES else GRPC_UNKNOWN
+    cdef int status = stream.status if 0 <= stream.status < GRPC_CODES else GRPC_UNKNOWN
     fields[0] = static_field(b"grpc-status", STATUS_TEXT[status])
-    fields[1] = nghttp2_nv(<uint8_t *> b"grpc-message", s.text.p, 12, s.text.n,
+    fields[1] = nghttp2_nv(<uint8_t *> b"grpc-message", stream.text.p, 12, stream.text.n,
                            NGHTTP2_NV_FLAG_NO_COPY_NAME | NGHTTP2_NV_FLAG_NO_INDEX)
-    return 2 if s.text.n else 1
+    return 2 if stream.text.n else 1
 
 
 cdef class Http2(PythonStreams):
@@ -317,14 +317,14 @@ cdef class Http2(PythonStreams):
     def hold(self, bint on) -> None:
         """Stops or resumes reading from all connections. An overloaded gateway uses this."""
         self.accounts.overloaded = on
-        for c in self.conns:
-            (<Connection> c).throttle()
+        for conn in self.conns:
+            (<Connection> conn).throttle()
 
     def drain(self) -> None:
         """Sends GOAWAY on every connection. Calls in progress continue."""
         self.draining = True
-        for c in self.conns:
-            (<Connection> c).start_shutdown()
+        for conn in self.conns:
+            (<Connection> conn).start_shutdown()
         self.request_flush()
 
     cpdef bint flush(self) except? True:
@@ -364,19 +364,19 @@ cdef class Http2(PythonStreams):
     cdef int write_output(self) except -1:
         cdef vector[Stream *] touched
         touched.swap(self.touched)
-        for s in touched:
-            s.touched = False
-            if s.used and s.conn == NULL:
-                self.drain_local(s)
-            elif s.used and not s.reset:
-                (<Connection> s.conn).submit(s)
+        for stream in touched:
+            stream.touched = False
+            if stream.used and stream.conn == NULL:
+                self.drain_local(stream)
+            elif stream.used and not stream.reset:
+                (<Connection> stream.conn).submit(stream)
         if self.dirty:
             dirty, self.dirty = self.dirty, []
-            for c in dirty:
+            for conn in dirty:
                 try:
-                    (<Connection> c).write_output()
+                    (<Connection> conn).write_output()
                 except Exception as error:
-                    (<Connection> c).fail(error)
+                    (<Connection> conn).fail(error)
         return 0
 
     def tick(self) -> None:
@@ -385,8 +385,8 @@ cdef class Http2(PythonStreams):
         self.expire(now)
         if now - self.swept_us >= SWEEP_US:
             self.swept_us = now
-            for c in list(self.conns):
-                (<Connection> c).check_timers(now)
+            for conn in list(self.conns):
+                (<Connection> conn).check_timers(now)
             if self.dirty:
                 self.request_flush()
 
@@ -533,8 +533,7 @@ cdef class Connection:
         cdef bint failed = False
         cdef bint may_be_ping = n <= PING_BYTES and self.streams == NULL
         cdef int32_t last_id = nghttp2_session_get_last_proc_stream_id(self.session)
-        cdef size_t piece
-        cdef uint64_t before
+        cdef size_t piece, before
         while n and not failed and self.unread is None and http2.input_work < QUEUE_WORK:
             piece, before = min(n, <size_t> PIECE_BYTES), work_done()
             failed = nghttp2_session_mem_recv(self.session, p, piece) != <ssize_t> piece
@@ -583,7 +582,7 @@ cdef class Connection:
             return 0
         cdef bint pause = (self.http2.accounts.overloaded or self.reading_us > READ_US
                            or self.unread is not None
-                           or self.write_paused and self.uses_half_of_limit())
+                           or (self.write_paused and self.uses_half_of_limit()))
         if self.reserved > SHORT_READ_BYTES:
             pause = pause or self.holder.must_wait((<object> self).throttle)
         elif self.wanting.empty():
@@ -600,62 +599,62 @@ cdef class Connection:
         if (self.closing or frame.hd.type != NGHTTP2_HEADERS
                 or frame.headers.cat != NGHTTP2_HCAT_REQUEST):
             return 0
-        cdef Stream *s = self.http2.new_stream(self.account)
-        s.id = frame.hd.stream_id
-        s.conn = <void *> self
-        s.name = <void *> self.name
-        s.next = self.streams
-        s.link = &self.streams
-        if s.next != NULL:
-            s.next.link = &s.next
-        self.streams = s
+        cdef Stream *stream = self.http2.new_stream(self.account)
+        stream.id = frame.hd.stream_id
+        stream.conn = <void *> self
+        stream.name = <void *> self.name
+        stream.next = self.streams
+        stream.link = &self.streams
+        if stream.next != NULL:
+            stream.next.link = &stream.next
+        self.streams = stream
         self.headers = Headers(
-            stream=s, size=0, is_post=False, is_grpc=False, malformed=False, timeout_us=-1)
+            stream=stream, size=0, is_post=False, is_grpc=False, malformed=False, timeout_us=-1)
         self.fault = self.bad_content_type = self.bad_encoding = b""
-        nghttp2_session_set_stream_user_data(self.session, s.id, s)
+        nghttp2_session_set_stream_user_data(self.session, stream.id, stream)
         return 0
 
-    cdef int close_stream(self, Stream *s) except -1:
+    cdef int close_stream(self, Stream *stream) except -1:
         try:
-            return self.http2.abandon(s)
+            return self.http2.abandon(stream)
         finally:
-            nghttp2_session_set_stream_user_data(self.session, s.id, NULL)
-            if self.headers.stream == s:
+            nghttp2_session_set_stream_user_data(self.session, stream.id, NULL)
+            if self.headers.stream == stream:
                 self.headers.stream = NULL
-            self.excused = <Stream *> NULL if self.excused == s else self.excused
-            self.end_reservation(s)
-            s.link[0] = s.next
-            if s.next != NULL:
-                s.next.link = s.link
-            self.http2.release(s)
+            self.excused = <Stream *> NULL if self.excused == stream else self.excused
+            self.end_reservation(stream)
+            stream.link[0] = stream.next
+            if stream.next != NULL:
+                stream.next.link = stream.link
+            self.http2.release(stream)
 
-    cdef int on_pseudo_header(self, Stream *s, kv_slice name, kv_slice value) except -1:
+    cdef int on_pseudo_header(self, Stream *stream, kv_slice name, kv_slice value) except -1:
         if equals(name, b":path"):
             if self.last_route == NULL or kv_slice_cmp(value, slice_of(self.last_path)):
                 self.last_path = bytes_of(value)
                 self.last_route = self.http2.find_route(self.last_path)
-            s.route = self.last_route
-            if s.route == NULL:
-                add_metadata(s, name, value)
+            stream.route = self.last_route
+            if stream.route == NULL:
+                add_metadata(stream, name, value)
         elif equals(name, b":method"):
             self.headers.is_post = equals(value, b"POST")
             if not self.headers.is_post:
-                add_metadata(s, name, value)
+                add_metadata(stream, name, value)
                 self.note_fault(
                     b'Received a HEADERS frame with :method "%s" which should be POST', value)
         return 0
 
-    cdef int on_header(self, Stream *s, kv_slice name, kv_slice value) except -1:
+    cdef int on_header(self, Stream *stream, kv_slice name, kv_slice value) except -1:
         cdef Headers *headers = &self.headers
         headers.size += name.n + value.n + 32
         if headers.size > self.http2.header_bytes_max:
-            return self.reset_stream(s.id, NGHTTP2_FRAME_SIZE_ERROR)
+            return self.reset_stream(stream.id, NGHTTP2_FRAME_SIZE_ERROR)
         if name.p[0] == c':':
-            return self.on_pseudo_header(s, name, value)
-        if s.route == NULL:
-            add_metadata(s, name, value)         # a web request needs all of its headers
+            return self.on_pseudo_header(stream, name, value)
+        if stream.route == NULL:
+            add_metadata(stream, name, value)         # a web request needs all of its headers
             if equals(name, b"content-length"):  # nghttp2 has checked that it is a number
-                s.body_end = min(int(bytes_of(value)[-18:]), 2 * self.http2.max_message_bytes)
+                stream.body_end = min(int(bytes_of(value)[-18:]), 2 * self.http2.max_message_bytes)
         if equals(name, b"content-type"):
             headers.is_grpc = starts_with(value, b"application/grpc") and (
                 value.n == 16 or value.p[16] in b"+;")
@@ -667,14 +666,15 @@ cdef class Connection:
                 headers.malformed = True
                 self.note_fault(b'malformed grpc-timeout: transport: not a timeout: "%s"', value)
         elif equals(name, b"grpc-encoding"):
-            s.gzip = equals(value, b"gzip")
-            self.bad_encoding = b"" if s.gzip or equals(value, b"identity") else bytes_of(value)
+            stream.gzip = equals(value, b"gzip")
+            is_known = stream.gzip or equals(value, b"identity")
+            self.bad_encoding = b"" if is_known else bytes_of(value)
         elif (name.n > 4 and equals(kv_slice(name.p + name.n - 4, 4), b"-bin")
               and not is_base64(value)):
             headers.malformed = True
             self.note_fault(b'malformed binary metadata "%s"', value)
         elif not (name.n > 5 and starts_with(name, b"grpc-") or equals(name, b"te")):
-            self.http2.on_metadata(s, name, value)
+            self.http2.on_metadata(stream, name, value)
         return 0
 
     cdef int note_fault(self, bytes template, kv_slice value) except -1:
@@ -682,48 +682,48 @@ cdef class Connection:
         self.fault = self.fault or template % bytes_of(value)[:1024]
         return 0
 
-    cdef int on_headers_end(self, Stream *s) except -1:
+    cdef int on_headers_end(self, Stream *stream) except -1:
         """Opens the call, or refuses it."""
         cdef Http2 http2 = self.http2
         cdef Headers *headers = &self.headers
         headers.stream = NULL
-        if s.reset or self.closing:
-            s.reset = True                       # the rest of the request must be ignored too
+        if stream.reset or self.closing:
+            stream.reset = True                       # the rest of the request must be ignored too
             return 0
-        http2.charge(s.call, headers.size)
+        http2.charge(stream.call, headers.size)
         if headers.size > LARGE_HEADERS_BYTES:
             http2.accounts.check()
         if self.must_refuse():
-            return self.refuse_over_limit(s)
-        if self.web and s.route == NULL and not headers.is_grpc:
-            s.route = http2.web_route
-            return http2.open_call(s)
+            return self.refuse_over_limit(stream)
+        if self.web and stream.route == NULL and not headers.is_grpc:
+            stream.route = http2.web_route
+            return http2.open_call(stream)
         if not headers.is_grpc:
-            s.http_status = b"415"
-            return http2.refuse(s, GRPC_INVALID_ARGUMENT,
+            stream.http_status = b"415"
+            return http2.refuse(stream, GRPC_INVALID_ARGUMENT,
                                 b'invalid gRPC request content-type "%s"' % self.bad_content_type)
         if headers.malformed or not headers.is_post:
-            s.http_status = <const char *> b"400" if headers.malformed else <const char *> b"405"
-            return http2.refuse(s, GRPC_INTERNAL, self.fault)
+            stream.http_status = <const char *>b"400" if headers.malformed else <const char *>b"405"
+            return http2.refuse(stream, GRPC_INTERNAL, self.fault)
         if headers.timeout_us == 0:
-            return http2.refuse(s, GRPC_DEADLINE_EXCEEDED, b"context deadline exceeded")
-        if s.route == NULL:
-            return http2.refuse_unknown(s, dict(metadata_of(s)).get(b":path", b""))
+            return http2.refuse(stream, GRPC_DEADLINE_EXCEEDED, b"context deadline exceeded")
+        if stream.route == NULL:
+            return http2.refuse_unknown(stream, dict(metadata_of(stream)).get(b":path", b""))
         if self.bad_encoding:
-            return http2.refuse(s, GRPC_UNIMPLEMENTED, b'grpc: Decompressor is not installed for '
-                                b'grpc-encoding "%s"' % self.bad_encoding)
+            return http2.refuse(stream, GRPC_UNIMPLEMENTED, b'grpc: Decompressor is not installed '
+                                b'for grpc-encoding "%s"' % self.bad_encoding)
         if not self.uses_half_of_limit():
             self.refusals = 0
         if headers.timeout_us > 0:
-            http2.deadlines_us[s.call.number] = s.started_us + headers.timeout_us
-        return http2.open_call(s)
+            http2.deadlines_us[stream.call.number] = stream.started_us + headers.timeout_us
+        return http2.open_call(stream)
 
     cdef int on_frame(self, const nghttp2_frame *frame) except -1:
-        cdef Stream *s = self.headers.stream
+        cdef Stream *stream = self.headers.stream
         cdef int kind = frame.hd.type
         cdef bint last = kind <= NGHTTP2_HEADERS and frame.hd.flags & NGHTTP2_FLAG_END_STREAM
-        if kind == NGHTTP2_HEADERS and s != NULL and s.id == frame.hd.stream_id:
-            self.on_headers_end(s)
+        if kind == NGHTTP2_HEADERS and stream != NULL and stream.id == frame.hd.stream_id:
+            self.on_headers_end(stream)
         elif kind == NGHTTP2_DATA and (frame.hd.length or last):
             self.useless_frames = 0
         elif kind in (NGHTTP2_DATA, NGHTTP2_SETTINGS, NGHTTP2_PRIORITY):
@@ -736,41 +736,43 @@ cdef class Connection:
             self.finish_shutdown()
         elif kind == NGHTTP2_RST_STREAM:
             self.on_reset()
-        s = stream_of(self.session, frame.hd.stream_id) if last or kind == NGHTTP2_DATA else NULL
-        if s == NULL:
+        if kind != NGHTTP2_DATA and not last:
+            return 0
+        stream = stream_of(self.session, frame.hd.stream_id)
+        if stream == NULL:
             return 0
         if last:
-            self.end_reservation(s)
-            return self.http2.half_close(s)
-        s.received += frame.hd.length
-        return self.extend_window(s) if is_open(s) and not self.closing else 0
+            self.end_reservation(stream)
+            return self.http2.half_close(stream)
+        stream.received += frame.hd.length
+        return self.extend_window(stream) if is_open(stream) and not self.closing else 0
 
     # --- flow control -----------------------------------------------------------------------------
 
-    cdef int extend_window(self, Stream *s) except -1:
+    cdef int extend_window(self, Stream *stream) except -1:
         """Lets the client continue after a DATA frame, or makes the stream wait."""
-        if s.received < s.granted:
+        if stream.received < stream.granted:
             return 0                             # inside a reserved message
-        self.end_reservation(s)
-        if missing_input(s) > NARROW_WINDOW:
-            s.wants_window = True
-            self.wanting.insert(s.id)
+        self.end_reservation(stream)
+        if missing_input(stream) > NARROW_WINDOW:
+            stream.wants_window = True
+            self.wanting.insert(stream.id)
             self.reserve()
-        elif s.received - s.granted >= NARROW_WINDOW // 2:
-            self.grant(s, s.received)
+        elif stream.received - stream.granted >= NARROW_WINDOW // 2:
+            self.grant(stream, stream.received)
         return 0
 
-    cdef void grant(self, Stream *s, int64_t position) noexcept:
+    cdef void grant(self, Stream *stream, int64_t position) noexcept:
         nghttp2_submit_window_update(
-            self.session, NGHTTP2_FLAG_NONE, s.id, <int32_t> (position - s.granted))
-        s.granted = position
+            self.session, NGHTTP2_FLAG_NONE, stream.id, <int32_t> (position - stream.granted))
+        stream.granted = position
 
-    cdef void end_reservation(self, Stream *s) noexcept:
-        self.reserved -= s.reserved
-        s.reserved = 0
-        if s.wants_window:
-            s.wants_window = False
-            self.wanting.erase(s.id)
+    cdef void end_reservation(self, Stream *stream) noexcept:
+        self.reserved -= stream.reserved
+        stream.reserved = 0
+        if stream.wants_window:
+            stream.wants_window = False
+            self.wanting.erase(stream.id)
 
     cdef void reserve(self) noexcept:
         """Reserves the messages of the oldest waiting streams, and sets the others' windows."""
@@ -779,14 +781,13 @@ cdef class Connection:
         cdef bint backlog = (not self.account.waiting.empty()
                              and self.account.in_bytes > accounts.one_max // 4)
         cdef nghttp2_settings_entry window
-        cdef Stream *s
         while not self.wanting.empty() and self.reserved <= most and not backlog:
-            s = stream_of(self.session, dereference(self.wanting.begin()))
-            self.end_reservation(s)
-            if is_open(s):
-                s.reserved = s.input.n + missing_input(s)
-                self.reserved += s.reserved
-                self.grant(s, s.received + missing_input(s))
+            stream = stream_of(self.session, dereference(self.wanting.begin()))
+            self.end_reservation(stream)
+            if is_open(stream):
+                stream.reserved = stream.input.n + missing_input(stream)
+                self.reserved += stream.reserved
+                self.grant(stream, stream.received + missing_input(stream))
         if self.narrow != (backlog or not self.wanting.empty()):
             self.narrow = not self.narrow
             window = nghttp2_settings_entry(NGHTTP2_SETTINGS_INITIAL_WINDOW_SIZE,
@@ -797,10 +798,11 @@ cdef class Connection:
 
     cdef bint must_refuse(self) noexcept:
         """Checks the memory limit, and excuses the stream with the most unsent events."""
-        cdef Stream *s = self.streams if self.exceeds_limit() else NULL
-        while s != NULL:
-            self.excused = s if event_bytes(s) > event_bytes(self.excused) else self.excused
-            s = s.next
+        cdef Stream *stream = self.streams if self.exceeds_limit() else NULL
+        while stream != NULL:
+            if event_bytes(stream) > event_bytes(self.excused):
+                self.excused = stream
+            stream = stream.next
         return self.exceeds_limit()
 
     cdef bint exceeds_limit(self) noexcept:
@@ -809,13 +811,13 @@ cdef class Connection:
         self.account.out_bytes += event_bytes(self.excused)
         return over
 
-    cdef int refuse_over_limit(self, Stream *s) except -1:
+    cdef int refuse_over_limit(self, Stream *stream) except -1:
         """Refuses a call of a client above its memory limit, and disconnects one that persists."""
         self.refusals += 1
         if self.refusals > REFUSALS_MAX and not self.closing:
             metrics.CLIENTS_ENDED.add()
             self.disconnect(b"too many unread responses")
-        return self.http2.refuse_for_memory(s)
+        return self.http2.refuse_for_memory(stream)
 
     cdef void on_ping(self) noexcept:
         """Applies grpc-go's rule: an early ping is a strike, and output clears the strikes."""
@@ -867,23 +869,23 @@ cdef class Connection:
         """Whether the transport still holds unsent bytes."""
         return self.write_paused or self.transport.get_write_buffer_size() > 0
 
-    cdef int submit(self, Stream *s) except -1:
+    cdef int submit(self, Stream *stream) except -1:
         """Notifies nghttp2 of a stream's new output."""
         cdef nghttp2_nv fields[4]
-        if not s.submitted:
-            fields[0] = static_field(b":status", s.http_status)
+        if not stream.submitted:
+            fields[0] = static_field(b":status", stream.http_status)
             fields[1] = static_field(b"content-type", b"application/grpc")
-            if s.queued:
-                nghttp2_submit_response(self.session, s.id, fields, 2, &provider)
-            elif s.finished:
+            if stream.queued:
+                nghttp2_submit_response(self.session, stream.id, fields, 2, &provider)
+            elif stream.finished:
                 nghttp2_submit_response(
-                    self.session, s.id, fields, 2 + fill_trailers(&fields[2], s), NULL)
+                    self.session, stream.id, fields, 2 + fill_trailers(&fields[2], stream), NULL)
             else:
                 return 0
-            s.submitted = True
-        elif s.deferred:
-            s.deferred = False
-            nghttp2_session_resume_data(self.session, s.id)
+            stream.submitted = True
+        elif stream.deferred:
+            stream.deferred = False
+            nghttp2_session_resume_data(self.session, stream.id)
         self.sent_since_ping = True
         return self.mark_dirty()
 
@@ -940,11 +942,11 @@ cdef class Connection:
 
     cdef void unblock_streams(self) noexcept:
         """Unblocks the streams that waited for the client to read its other responses."""
-        cdef Stream *s = self.streams
+        cdef Stream *stream = self.streams
         self.account.starved = False
-        while s != NULL:
-            self.http2.unblock(s, RESERVE_BYTES // 2)
-            s = s.next
+        while stream != NULL:
+            self.http2.unblock(stream, RESERVE_BYTES // 2)
+            stream = stream.next
 
     # --- closing ----------------------------------------------------------------------------------
 

@@ -63,6 +63,10 @@ cdef int schedule(Heap *heap, int64_t at, const Slot *slot) except -1:
     heap.push(Timer(-at, Pair(slot.id, slot.serial)))
 
 
+cdef inline bint has_due(Heap *heap, int64_t now) noexcept:
+    return not heap.empty() and -heap.top().first <= now
+
+
 cdef inline uint64_t mix(uint64_t id) noexcept nogil:
     """Scrambles an id, one to one. Clients choose ids, and std::hash leaves integers unchanged."""
     id = (id ^ (id >> 32)) * <uint64_t>0x9E3779B97F4A7C15u
@@ -77,9 +81,9 @@ cdef class LeaseClock:
     """Leases by id. A lease with more than `checkpoint_seconds` left is checkpointed that often."""
 
     cdef unordered_map[uint64_t, Slot] slots     # by mix(id)
-    cdef Heap expiries, points
+    cdef Heap expiries, checkpoint_times
     cdef uint64_t serial
-    cdef int64_t point_us
+    cdef int64_t checkpoint_us
     cdef readonly uint64_t renewed
     # A listing first moves all leases into a heap, and then takes them out in order.
     cdef uint64_t listing                        # its number
@@ -88,7 +92,7 @@ cdef class LeaseClock:
     cdef bytearray listed
 
     def __cinit__(self, long long checkpoint_seconds=300):
-        self.point_us = checkpoint_seconds * US
+        self.checkpoint_us = checkpoint_seconds * US
         self.start_listing()
 
     # --- the table
@@ -105,8 +109,9 @@ cdef class LeaseClock:
                  int64_t now) except -1:
         """Adds a lease with `left` seconds to live, replacing any with the same id."""
         self.serial += 1
-        cdef Slot slot = Slot(id, self.serial, now + left * US, ttl, persisted, self.listing, False,
-                              False)
+        cdef Slot slot = Slot(
+            id=id, serial=self.serial, expiry=now + left * US, ttl=ttl, persisted=persisted,
+            listing=self.listing, revoking=False, clearing=False)
         cdef size_t buckets = self.slots.bucket_count()
         self.remove(id)
         cdef bint is_visiting = self.unvisited != self.slots.end()
@@ -114,8 +119,8 @@ cdef class LeaseClock:
         if self.slots.bucket_count() != buckets:      # the table has a new order
             self.unvisited = self.slots.begin() if is_visiting else self.slots.end()
         schedule(&self.expiries, slot.expiry, &slot)
-        if left * US > self.point_us:
-            schedule(&self.points, now + self.point_us, &slot)
+        if left * US > self.checkpoint_us:
+            schedule(&self.checkpoint_times, now + self.checkpoint_us, &slot)
 
     cdef int remove(self, int64_t id) except -1:
         cdef unordered_map[uint64_t, Slot].iterator it = self.slots.find(mix(id))
@@ -129,7 +134,7 @@ cdef class LeaseClock:
         """Forgets all leases."""
         self.slots.clear()
         self.expiries = Heap()
-        self.points = Heap()
+        self.checkpoint_times = Heap()
         self.start_listing()
 
     def load(self, ReadTxn txn not None, bytes start not None, size_t count_max, int64_t now):
@@ -188,7 +193,7 @@ cdef class LeaseClock:
         cdef size_t i, n = len(ids) // 8
         cdef bytes out = PyBytes_FromStringAndSize(NULL, n * 8)
         cdef uint8_t *dst = out
-        cdef bint clear = False
+        cdef bint needs_clearing = False
         cdef Slot *slot
         with nogil:
             for i in range(n):
@@ -197,10 +202,12 @@ cdef class LeaseClock:
                     kv_store_u64(dst + 8 * i, 0)
                     continue
                 slot.expiry = max(slot.expiry, now + slot.ttl * US)
-                self.renewed += count
-                clear |= slot.persisted != 0
+                if count:
+                    self.renewed += 1
+                if slot.persisted:
+                    needs_clearing = True
                 kv_store_u64(dst + 8 * i, slot.ttl)
-        return out, clear
+        return out, needs_clearing
 
     def clears(self, bytes ids not None):
         """Returns the leases that need a clearing checkpoint, and marks it as proposed."""
@@ -221,8 +228,12 @@ cdef class LeaseClock:
         cdef Slot *slot
         for i in range(len(ids) // 8):
             slot = self.find(kv_load_u64(slice_of(ids).p + 8 * i))
-            out.push_back(max(slot.expiry - now, 0) // US if slot != NULL else -1)
-            out.push_back(slot.ttl if slot != NULL else 0)
+            if slot == NULL:
+                out.push_back(-1)
+                out.push_back(0)
+            else:
+                out.push_back(max(slot.expiry - now, 0) // US)
+                out.push_back(slot.ttl)
         return (<char *>out.data())[:8 * out.size()]
 
     # --- listing
@@ -271,7 +282,7 @@ cdef class LeaseClock:
         """Returns the expired leases, and marks their revokes as proposed."""
         cdef Slot *slot
         found = []
-        while self.expiries.size() and -self.expiries.top().first <= now and len(found) < count_max:
+        while has_due(&self.expiries, now) and len(found) < count_max:
             slot = self.pop(&self.expiries)
             if slot != NULL and slot.expiry > now:
                 schedule(&self.expiries, slot.expiry, slot)
@@ -301,8 +312,8 @@ cdef class LeaseClock:
         cdef int64_t left
         cdef Slot *slot
         found = []
-        while self.points.size() and -self.points.top().first <= now and len(found) < count_max:
-            slot = self.pop(&self.points)
+        while has_due(&self.checkpoint_times, now) and len(found) < count_max:
+            slot = self.pop(&self.checkpoint_times)
             if slot == NULL or slot.revoking:
                 continue
             left = seconds_up(slot.expiry - now)
@@ -310,8 +321,8 @@ cdef class LeaseClock:
                 # Set before the checkpoint is applied, so that a keep-alive in between clears it.
                 slot.persisted = left
                 found.append((slot.id, left))
-            if slot.ttl * US > self.point_us:
-                schedule(&self.points, now + self.point_us, slot)
+            if slot.ttl * US > self.checkpoint_us:
+                schedule(&self.checkpoint_times, now + self.checkpoint_us, slot)
         return found
 
     def all_checkpoints(self, int64_t now):

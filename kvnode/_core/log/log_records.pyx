@@ -39,8 +39,7 @@ from libc.stdlib cimport free, realloc
 from libc.string cimport memcpy, memmove, memset
 
 from kvnode._core.bytes.buf cimport (
-    kv_buf_free, kv_buf_grow, kv_buf_init, kv_load_u16, kv_load_u32, kv_load_u64, kv_store_u16,
-    kv_store_u32, kv_store_u64,
+    kv_buf_free, kv_buf_grow, kv_buf_init, kv_load_u64, kv_store_u32, kv_store_u64,
 )
 from kvnode._core.bytes.crc cimport kv_crc_init, kv_crc32c
 
@@ -74,20 +73,48 @@ ADVICE = (
 
 cdef size_t LENGTH_MAX = ENTRY_BYTES_MAX + (1 << 20)
 
+cdef enum:
+    CRC_BYTES = 4
+    SKIPPED_BYTES_MAX = 65536   # between two entries of one read
+
+cdef packed struct Header:
+    uint32_t header_crc, prev_crc, data_crc, length
+    uint16_t magic
+    uint8_t kind, entry_type
+    uint32_t zero
+    uint64_t index, term, durable_offset
+
+assert sizeof(Header) == HEADER_BYTES
+
 
 cdef inline size_t padded(size_t n) noexcept nogil:
     return (n + 7) & ~<size_t>7
 
 
-cdef inline bint header_intact(const uint8_t *h, uint32_t seed) noexcept nogil:
-    """Return whether the 48 bytes at `h` are a valid header for the segment with this seed."""
-    if kv_load_u16(h + 16) != MAGIC:
-        return False
-    return kv_crc32c(seed, h + 4, HEADER_BYTES - 4) == kv_load_u32(h)
+cdef inline uint64_t start_of(const row_t *row) noexcept nogil:
+    """Return the file offset of an entry's record."""
+    return <uint64_t>row.offset8 << 3
 
 
-cdef inline bint data_intact(const uint8_t *h, size_t record_size) noexcept nogil:
-    return kv_crc32c(0, h + HEADER_BYTES, record_size - HEADER_BYTES) == kv_load_u32(h + 8)
+cdef inline uint64_t end_of(const row_t *row) noexcept nogil:
+    return start_of(row) + HEADER_BYTES + padded(row.length)
+
+
+cdef inline uint8_t *data_of(const Header *header) noexcept nogil:
+    return <uint8_t *>header + HEADER_BYTES
+
+
+cdef inline uint32_t crc_of_header(const Header *header, uint32_t seed) noexcept nogil:
+    return kv_crc32c(seed, <const uint8_t *>header + CRC_BYTES, HEADER_BYTES - CRC_BYTES)
+
+
+cdef inline bint header_intact(const Header *header, uint32_t seed) noexcept nogil:
+    """Return whether the header is valid for the segment with this seed."""
+    return header.magic == MAGIC and crc_of_header(header, seed) == header.header_crc
+
+
+cdef inline bint data_intact(const Header *header, size_t record_size) noexcept nogil:
+    return kv_crc32c(0, data_of(header), record_size - HEADER_BYTES) == header.data_crc
 
 
 def segment_seed(number, salt):
@@ -186,31 +213,31 @@ cdef class EntryTable:
         cdef row_t *row = self.at(index)
         if row == NULL:
             return None
-        return row.segment, <uint64_t>row.offset8 << 3, row.length, row.kind
+        return row.segment, start_of(row), row.length, row.kind
 
     def span(self, uint64_t lo, uint64_t hi, uint64_t bytes_max):
         """Plan one read for the entries lo..end-1. Return (segment, offset, size, end), or None.
 
         The entries are in one segment, and end <= hi. Only a single entry may exceed `bytes_max`.
         """
-        cdef row_t *a = self.at(lo)
-        cdef row_t *r
+        cdef row_t *first = self.at(lo)
+        cdef row_t *row
         cdef uint64_t total, i = lo + 1, end
-        if a == NULL:
+        if first == NULL:
             return None
-        total = a.length
-        end = (<uint64_t>a.offset8 << 3) + HEADER_BYTES + padded(a.length)
+        total = first.length
+        end = end_of(first)
         while i < hi:
-            r = self.at(i)
-            if r == NULL or r.segment != a.segment or total + r.length > bytes_max:
+            row = self.at(i)
+            if row == NULL or row.segment != first.segment or total + row.length > bytes_max:
                 break
             # Use separate reads if many replaced entries or other records lie in between.
-            if (<uint64_t>r.offset8 << 3) - end > 65536:
+            if start_of(row) - end > SKIPPED_BYTES_MAX:
                 break
-            total += r.length
-            end = (<uint64_t>r.offset8 << 3) + HEADER_BYTES + padded(r.length)
+            total += row.length
+            end = end_of(row)
             i += 1
-        return a.segment, <uint64_t>a.offset8 << 3, end - (<uint64_t>a.offset8 << 3), i
+        return first.segment, start_of(first), end - start_of(first), i
 
     def cut_below(self, uint64_t first):
         """Remove the entries below `first`, but remember the term of the last one removed."""
@@ -278,24 +305,19 @@ cdef class Encoder:
                  const uint8_t *data, size_t n) except -1:
         cdef size_t size = HEADER_BYTES + padded(n)
         assert n <= LENGTH_MAX, "record above the entry limit: the proposer must refuse it"
-        cdef uint8_t *h = kv_buf_grow(&self.buf, size)
-        if h == NULL:
+        cdef Header *header = <Header *>kv_buf_grow(&self.buf, size)
+        if header == NULL:
             raise MemoryError
-        kv_store_u32(h + 4, self.crc)
-        kv_store_u32(h + 12, <uint32_t>n)
-        kv_store_u16(h + 16, MAGIC)
-        h[18] = <uint8_t>kind
-        h[19] = <uint8_t>entry_type
-        kv_store_u32(h + 20, 0)
-        kv_store_u64(h + 24, index)
-        kv_store_u64(h + 32, term)
-        kv_store_u64(h + 40, self.durable_offset)
+        header[0] = Header(
+            header_crc=0, prev_crc=self.crc, data_crc=0, length=n, magic=MAGIC, kind=kind,
+            entry_type=entry_type, zero=0, index=index, term=term,
+            durable_offset=self.durable_offset)
         if n:
-            memcpy(h + HEADER_BYTES, data, n)
-            memset(h + HEADER_BYTES + n, 0, size - HEADER_BYTES - n)
-        kv_store_u32(h + 8, kv_crc32c(0, h + HEADER_BYTES, size - HEADER_BYTES))
-        self.crc = kv_crc32c(self.seed, h + 4, HEADER_BYTES - 4)
-        kv_store_u32(h, self.crc)
+            memcpy(data_of(header), data, n)
+            memset(data_of(header) + n, 0, padded(n) - n)
+        header.data_crc = kv_crc32c(0, data_of(header), padded(n))
+        header.header_crc = crc_of_header(header, self.seed)
+        self.crc = header.header_crc
         return 0
 
     def record(self, int kind, uint64_t index, uint64_t term, const uint8_t[::1] data not None):
@@ -390,47 +412,50 @@ cdef class Scanner:
         return 0
 
     cdef int step(self) noexcept nogil:
-        cdef const uint8_t *h
+        cdef const Header *header
         cdef size_t size, n = self.view.shape[0]
         cdef uint32_t length
         cdef uint64_t index, term
         cdef row_t row
         cdef int kind, reason
-        while self.offset + HEADER_BYTES <= n and header_intact(&self.view[self.offset], self.seed):
-            h = &self.view[self.offset]
-            kind = h[18]
-            length = kv_load_u32(h + 12)
-            if self.chained and kv_load_u32(h + 4) != self.crc:
+        while self.offset + HEADER_BYTES <= n:
+            header = <const Header *>&self.view[self.offset]
+            if not header_intact(header, self.seed):
+                break
+            kind = header.kind
+            length = header.length
+            if self.chained and header.prev_crc != self.crc:
                 return self.stop(END_CHAIN)
-            if kind == MARK and kv_load_u64(h + 40) == self.offset:
+            if kind == MARK and header.durable_offset == self.offset:
                 self.durable_offset = self.offset
                 return self.stop(END_MARK)
             size = HEADER_BYTES + padded(length)
-            if length > LENGTH_MAX or size > n - self.offset or not data_intact(h, size):
+            if length > LENGTH_MAX or size > n - self.offset or not data_intact(header, size):
                 return self.stop(END_DATA)
-            index = kv_load_u64(h + 24)
-            term = kv_load_u64(h + 32)
+            index = header.index
+            term = header.term
             if kind == ENTRY:
                 if index <= self.commit and index - self.table.first < self.table.count:
                     return self.stop(END_COMMITTED)
-                row = row_t(term, self.segment, <uint32_t>(self.offset >> 3), length, h[19])
+                row = row_t(term, self.segment, <uint32_t>(self.offset >> 3), length,
+                            header.entry_type)
                 reason = self.table.put(index, &row)
                 if reason != 0:
                     return self.stop(reason)
             elif kind == HARD_STATE and length == 8:
                 self.commit = index
                 self.term = term
-                self.vote = kv_load_u64(h + HEADER_BYTES)
+                self.vote = kv_load_u64(data_of(header))
             elif kind not in (SEGMENT_HEAD, CONFIGURATION, SNAPSHOT):
                 return self.stop(END_UNKNOWN)
             self.records += 1
-            self.durable_offset = max(self.durable_offset, kv_load_u64(h + 40))
+            self.durable_offset = max(self.durable_offset, header.durable_offset)
             self.record_offset = self.offset
             self.record_index = index
             self.record_term = term
             self.record_length = length
-            self.record_prev = kv_load_u32(h + 4)
-            self.crc = kv_load_u32(h)
+            self.record_prev = header.prev_crc
+            self.crc = header.header_crc
             self.chained = True
             self.offset += size
             if kind != ENTRY and kind != HARD_STATE:
@@ -448,12 +473,14 @@ def find_proof(const uint8_t[::1] data not None, uint64_t start, uint32_t seed):
     cdef size_t n = data.shape[0], at = padded(start), end = start
     cdef Py_ssize_t proof = -1
     cdef uint64_t durable = 0
+    cdef const Header *header
     with nogil:
         while at + HEADER_BYTES <= n:
-            if header_intact(&data[at], seed):
-                if proof < 0 and kv_load_u64(&data[at + 40]) > start:
+            header = <const Header *>&data[at]
+            if header_intact(header, seed):
+                if proof < 0 and header.durable_offset > start:
                     proof = <Py_ssize_t>at
-                    durable = kv_load_u64(&data[at + 40])
+                    durable = header.durable_offset
                 end = at + HEADER_BYTES
             at += 8
     return proof, durable, end
@@ -467,11 +494,11 @@ def decode_header(const uint8_t[::1] data not None, uint64_t offset, uint32_t se
     """
     if <uint64_t>data.shape[0] < HEADER_BYTES or offset > <uint64_t>data.shape[0] - HEADER_BYTES:
         return None
-    cdef const uint8_t *h = &data[offset]
-    if not header_intact(h, seed):
+    cdef const Header *header = <const Header *>&data[offset]
+    if not header_intact(header, seed):
         return None
-    return (kv_load_u32(h), kv_load_u32(h + 4), kv_load_u32(h + 8), kv_load_u32(h + 12), h[18],
-            h[19], kv_load_u64(h + 24), kv_load_u64(h + 32), kv_load_u64(h + 40))
+    return (header.header_crc, header.prev_crc, header.data_crc, header.length, header.kind,
+            header.entry_type, header.index, header.term, header.durable_offset)
 
 
 def read_entries(const uint8_t[::1] data not None, uint64_t base, uint32_t seed,
@@ -482,19 +509,19 @@ def read_entries(const uint8_t[::1] data not None, uint64_t base, uint32_t seed,
     """
     cdef uint64_t i, off
     cdef row_t *row
-    cdef const uint8_t *h
+    cdef const Header *header
     cdef size_t n = data.shape[0], size
     cdef list out = []
     for i in range(lo, hi):
         row = table.at(i)
         assert row != NULL, f"entry {i} is not in the log"
-        off = (<uint64_t>row.offset8 << 3) - base
+        off = start_of(row) - base
         size = HEADER_BYTES + padded(row.length)
         if off > n or size > n - off:
             raise CorruptionError(f"entry {i} is truncated; {ADVICE}", path, base + off)
-        h = &data[off]
-        if (not header_intact(h, seed) or kv_load_u64(h + 24) != i or kv_load_u64(h + 32)
-                != row.term or kv_load_u32(h + 12) != row.length or not data_intact(h, size)):
+        header = <const Header *>&data[off]
+        matches_row = header.index == i and header.term == row.term and header.length == row.length
+        if not (header_intact(header, seed) and matches_row and data_intact(header, size)):
             raise CorruptionError(f"entry {i} is damaged; {ADVICE}", path, base + off)
-        out.append((i, row.term, h[19], (<const char *>h + HEADER_BYTES)[:row.length]))
+        out.append((i, row.term, header.entry_type, data_of(header)[:row.length]))
     return out

@@ -66,7 +66,7 @@ cdef struct op_t:
     int fd              # the file to write, or the folder to sync after a rename
     const uint8_t *p    # NULL for a rename
     size_t n
-    size_t tail
+    size_t tail         # the bytes of the mark, which follows the n bytes
     int64_t offset
     const char *src
     const char *dst
@@ -117,19 +117,19 @@ cdef int write_some(state_t *state, op_t *ops, size_t n, size_t skip, size_t siz
     """
     cdef iovec iov[IOV]
     cdef size_t i = 0
-    cdef int k = 0
+    cdef int joined = 0
     while skip >= ops[i].n:
         skip -= ops[i].n
         i += 1
     cdef int64_t offset = ops[i].offset + skip, end = ops[i].offset
-    while size and i < n and k < IOV and ops[i].offset == end:
-        iov[k] = iovec(<void *>(ops[i].p + skip), min(size, ops[i].n - skip))
-        size -= iov[k].iov_len
+    while size and i < n and joined < IOV and ops[i].offset == end:
+        iov[joined] = iovec(<void *>(ops[i].p + skip), min(size, ops[i].n - skip))
+        size -= iov[joined].iov_len
         end += ops[i].n
         skip = 0
         i += 1
-        k += 1
-    cdef ssize_t got = pwritev(ops[0].fd, iov, k, offset)
+        joined += 1
+    cdef ssize_t got = pwritev(ops[0].fd, iov, joined, offset)
     if got < 0:
         return 0 if errno == EINTR else fail(state, "pwritev")
     WAL_BYTES.add(<uint64_t>got)
@@ -179,22 +179,22 @@ cdef int write_mark(state_t *state, op_t *last) noexcept nogil:
 
 cdef int run_group(state_t *state, op_t *ops, size_t n, bint notify) noexcept nogil:
     """Execute the operations in order and finish their tickets. Return 0 or -1."""
-    cdef size_t i = 0, k
+    cdef size_t i = 0, count
     while i < n:
-        k = 1
+        count = 1
         if ops[i].p == NULL:
             if rename(ops[i].src, ops[i].dst) != 0:
                 return fail(state, "rename")
             if fsync(ops[i].fd) != 0:
                 return fail(state, "fsync of the folder")
         else:
-            while i + k < n and ops[i + k].p != NULL and ops[i + k].fd == ops[i].fd:
-                k += 1
-            if write_and_sync(state, ops + i, k) != 0:
+            while i + count < n and ops[i + count].p != NULL and ops[i + count].fd == ops[i].fd:
+                count += 1
+            if write_and_sync(state, ops + i, count) != 0:
                 return -1
-            if i + k == n and write_mark(state, ops + (n - 1)) != 0:
+            if i + count == n and write_mark(state, ops + (n - 1)) != 0:
                 return -1
-        i += k
+        i += count
         pthread_mutex_lock(&state.lock)
         state.done = ops[i - 1].ticket
         pthread_mutex_unlock(&state.lock)
@@ -295,14 +295,14 @@ cdef class LogWriter:
         owner = memoryview(data)
         cdef Py_buffer *view = PyMemoryView_GET_BUFFER(owner)
         assert PyBuffer_IsContiguous(view, b"C") and <size_t>view.len > tail, "nothing to write"
-        cdef op_t op = op_t(
-            0, handle, <uint8_t *>view.buf, view.len - tail, tail, <int64_t>offset, NULL, NULL)
+        cdef op_t op = op_t(ticket=0, fd=handle, p=<uint8_t *>view.buf, n=view.len - tail,
+                            tail=tail, offset=<int64_t>offset, src=NULL, dst=NULL)
         return self._submit(&op, owner, here)
 
     def rename(self, str src, str dst, int folder):
         """Queue a rename and a sync of `folder`, after all earlier writes. Return the ticket."""
         cdef bytes old = os.fsencode(src), new = os.fsencode(dst)
-        cdef op_t op = op_t(0, folder, NULL, 0, 0, 0, old, new)
+        cdef op_t op = op_t(ticket=0, fd=folder, p=NULL, n=0, tail=0, offset=0, src=old, dst=new)
         return self._submit(&op, (old, new), here=False)
 
     def fileno(self):

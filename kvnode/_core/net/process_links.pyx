@@ -101,31 +101,31 @@ cdef class ProcessLinks(Poller):
 
     def receive(self) -> list:
         """Returns the frames that have arrived, and GONE for each lost peer. Blocking: never."""
-        cdef zmq_msg m
-        self.io.z.init(&m)
+        cdef zmq_msg message
+        self.io.z.init(&message)
         try:
-            while self.io.receive_part(&m):
-                self.accept(&m)
+            while self.io.receive_part(&message):
+                self.accept(&message)
         finally:
-            self.io.z.close(&m)
+            self.io.z.close(&message)
         if not self.inbox:
             # This saves a system call per frame. After a death, the descriptor stays readable.
             self.check_peers()
         messages, self.inbox = self.inbox, []
         return messages
 
-    cdef accept(self, zmq_msg *m):
-        """Handles the message whose first part is `m`. libzmq delivers all parts at once."""
+    cdef accept(self, zmq_msg *message):
+        """Handles the message whose first part is `message`. libzmq delivers all parts at once."""
         cdef SocketIO io = self.io
         cdef bytes route = b""
         cdef Peer peer
         if self.routed:
-            route = (<char *> io.z.data(m))[:io.z.size(m)]
-            io.receive_part(m)
-        cdef char *frame = <char *> io.z.data(m)
-        cdef size_t size = io.z.size(m)
-        if io.z.more(m) or size == 0:
-            while io.z.more(m) and io.receive_part(m):
+            route = (<char *> io.z.data(message))[:io.z.size(message)]
+            io.receive_part(message)
+        cdef char *frame = <char *> io.z.data(message)
+        cdef size_t size = io.z.size(message)
+        if io.z.more(message) or size == 0:
+            while io.z.more(message) and io.receive_part(message):
                 pass
         elif (peer := self.peers.get(route)) is None:
             self.on_stranger(route, frame[:size])
@@ -133,7 +133,7 @@ cdef class ProcessLinks(Poller):
             self.inbox.append(new_tuple(Message, (peer, <uint8_t> frame[0], frame[1:size])))
             if not peer.has_spoken:
                 peer.has_spoken = True
-                self.on_first_frame(io.z.get(m, ZMQ_SRCFD_))
+                self.on_first_frame(io.z.get(message, ZMQ_SRCFD_))
 
     def send(self, Peer peer not None, uint8_t kind, *parts) -> None:
         """Queues one frame. It is dropped if the peer is lost, which `receive` reports."""
@@ -156,7 +156,7 @@ cdef class ProcessLinks(Poller):
         cdef list pieces = [part if type(part) is bytes else bytes(part) for part in parts]
         cdef Py_ssize_t size = 1, at = 1
         cdef bytes piece
-        cdef zmq_msg m
+        cdef zmq_msg message
         for piece in pieces:
             size += len(piece)
         cdef Queued *queued = <Queued *> malloc(sizeof(Queued) + size)
@@ -167,9 +167,9 @@ cdef class ProcessLinks(Poller):
         for piece in pieces:
             memcpy(frame + at, PyBytes_AS_STRING(piece), len(piece))
             at += len(piece)
-        if self.io.z.init_data(&m, frame, size, free_frame, queued) < 0:
+        if self.io.z.init_data(&message, frame, size, free_frame, queued) < 0:
             free(queued)
             raise MemoryError
         queued[0] = Queued(peer.held, size)
         kv_shared_add(peer.held, size)
-        return self.io.send_message(&m, 0)
+        return self.io.send_message(&message, 0)

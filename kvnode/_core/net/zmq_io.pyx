@@ -40,22 +40,22 @@ cdef class SocketIO:
         self.used = True
         self.series = meters.NO_PEER
 
-    cdef bint send_message(self, zmq_msg *m, int flags) except -1:
-        """Takes over `m`. Returns False if the queue is full or no peer is connected."""
+    cdef bint send_message(self, zmq_msg *message, int flags) except -1:
+        """Takes over `message`. Returns False if the queue is full or no peer is connected."""
         self.used = True
-        while self.z.send(m, self.handle, flags | ZMQ_DONTWAIT_) < 0:
+        while self.z.send(message, self.handle, flags | ZMQ_DONTWAIT_) < 0:
             code = self.z.err()
             if code != EINTR:
-                self.z.close(m)
+                self.z.close(message)
                 if code == EAGAIN:
                     return False
                 raise OSError(code, os.strerror(code))
         return True
 
-    cdef bint receive_part(self, zmq_msg *m) except -1:
-        """Replaces `m` by the next part of a message. Returns False if the socket is empty."""
+    cdef bint receive_part(self, zmq_msg *message) except -1:
+        """Replaces `message` by the next part. Returns False if the socket is empty."""
         self.used = True
-        while self.z.recv(m, self.handle, ZMQ_DONTWAIT_) < 0:
+        while self.z.recv(message, self.handle, ZMQ_DONTWAIT_) < 0:
             code = self.z.err()
             if code == EAGAIN:
                 self.used = False
@@ -66,11 +66,11 @@ cdef class SocketIO:
 
     cdef bint send_part(self, bytes part, int flags) except -1:
         """Like `send_message`, for a copy of `part`."""
-        cdef zmq_msg m
-        if self.z.init_size(&m, len(part)) < 0:
+        cdef zmq_msg message
+        if self.z.init_size(&message, len(part)) < 0:
             raise MemoryError
-        memcpy(self.z.data(&m), <const char *> part, len(part))
-        return self.send_message(&m, flags)
+        memcpy(self.z.data(&message), <const char *> part, len(part))
+        return self.send_message(&message, flags)
 
     cpdef bint send(self, bytes header, bytes payload) except -1:
         """Sends a message of two parts. Returns False if it was dropped."""
@@ -91,17 +91,17 @@ cdef class SocketIO:
 
     cpdef list receive(self):
         """Returns the parts of the next message, or None if the socket is empty."""
-        cdef zmq_msg m
+        cdef zmq_msg message
         cdef list parts = []
-        self.z.init(&m)
+        self.z.init(&message)
         try:
-            while self.receive_part(&m):
-                parts.append((<char *> self.z.data(&m))[:self.z.size(&m)])
-                if not self.z.more(&m):
+            while self.receive_part(&message):
+                parts.append((<char *> self.z.data(&message))[:self.z.size(&message)])
+                if not self.z.more(&message):
                     return parts
             return None
         finally:
-            self.z.close(&m)
+            self.z.close(&message)
 
     def close(self) -> None:
         """Closes the socket. Afterwards, sending and receiving raise OSError."""

@@ -432,15 +432,15 @@ cdef bint is_version(kv_slice text) except -1 with gil:
 
 cdef int do_downgrade(Executor *executor, kv_slice body) except -1 nogil:
     """Sets or clears the target version. api/maintenance decides which version is allowed."""
-    cdef Fields f = fields_of(body.p, body.n)
+    cdef Fields fields = fields_of(body.p, body.n)
     cdef int32_t action = 0
     cdef kv_slice version = kv_slice(body.p, 0)
-    while next_field(&f):
-        read_enum(&f, 1, &action)
-        read_bytes(&f, 2, &version)
+    while next_field(&fields):
+        read_enum(&fields, 1, &action)
+        read_bytes(&fields, 2, &version)
     cdef bint enables = action == DOWNGRADE_ENABLE and is_version(version)
     cdef bint cancels = action == DOWNGRADE_CANCEL and version.n == 0
-    if decode_status(&f) or not (enables or cancels):
+    if decode_status(&fields) or not (enables or cancels):
         return CODE_MALFORMED
     put_meta(executor, "downgrade", version.p, version.n)
     fold_event(&executor.writer.hash, EVENT_DOWNGRADE, 0, 0, 0, version.p, version.n)
@@ -449,11 +449,11 @@ cdef int do_downgrade(Executor *executor, kv_slice body) except -1 nogil:
 
 cdef int do_record_backup(Executor *executor, kv_slice body) except -1 nogil:
     """Stores when a backup was taken: the leader's time, less the age in the request."""
-    cdef Fields f = fields_of(body.p, body.n)
+    cdef Fields fields = fields_of(body.p, body.n)
     cdef uint64_t age_seconds = 0, taken_ms = 0
-    while next_field(&f):
-        read_int(&f, 1, <int64_t *>&age_seconds)
-    if decode_status(&f):
+    while next_field(&fields):
+        read_int(&fields, 1, <int64_t *>&age_seconds)
+    if decode_status(&fields):
         return CODE_MALFORMED
     if age_seconds <= executor.clock_ms // 1000:
         taken_ms = executor.clock_ms - age_seconds * 1000
