@@ -28,8 +28,9 @@ _HINTS = {
     Code.FUTURE_REV: "`kvnode get KEY -w json` shows the current revision in its header",
     Code.TIME_TOO_OLD: "`kvnode history` lists what is left, and with --archive what is older",
     Code.TIME_AMBIGUOUS: "`kvnode history` without --since and --until lists the revisions",
-    Code.NO_SPACE: "if `kvnode alarm list` shows NOSPACE, run `kvnode compaction REV` or raise "
-                   "--quota-backend-bytes; otherwise a disk is full: see `kvnode endpoint status`",
+    Code.NO_SPACE: "if `kvnode alarm list` shows NOSPACE, the quota is full, and otherwise a disk. "
+                   "`kvnode du` shows what takes the space. To free it with `kvnode compaction`, "
+                   "see docs/guides/operations.md#the-disk-is-full",
     Code.REQUEST_TOO_LARGE: "send less at once, or raise the node's --max-request-bytes",
     Code.TOO_MANY_OPS: "split the transaction, or raise the node's --max-txn-ops",
     Code.DUPLICATE_KEY: "one transaction may change a key only once",
@@ -37,6 +38,10 @@ _HINTS = {
     Code.LEASE_NOT_FOUND: "the lease has expired or was never granted; put without --lease",
     Code.CORRUPT: "stop the node and run `kvnode verify DATA-DIR`",
     Code.USER_EMPTY: "authentication is on: log in with --user NAME",
+    Code.USER_NOT_FOUND: "`kvnode user list --user root` shows the users. Without --user, you are "
+                         "the user that your client certificate names",
+    Code.AUTH_FAILED: "check the name and the password. If a flag, a variable or a context sets "
+                      "--password, then --user takes only NAME, and not NAME:PASSWORD",
     Code.PERMISSION_DENIED: "`kvnode user get NAME --detail` shows what a user may do",
     Code.NOT_UPGRADED: "start the new version on these members, or remove them; then try again. "
                        "For a migration, see docs/guides/upgrade.md#if-a-migration-fails",
@@ -101,6 +106,9 @@ def hint_for(error: Exception) -> str:
                     "`kvnode get --consistency s` reads this member's local data")
         if re.search(r"not known|name resolution|nodename|DNS", str(error)):
             return "check the host name in --endpoints"
+        if re.search(r"no response from \S+, ", str(error)):        # several endpoints
+            return _hint_for_last_endpoint(str(error)) or (
+                "a majority of the members must be up and reachable: see docs/guides/operations.md")
         return (_hint_for_last_endpoint(str(error))
                 or "is the node up? `kvnode serve` starts one; --endpoints selects another")
     return ""

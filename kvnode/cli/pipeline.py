@@ -195,7 +195,8 @@ def revert(args: Args) -> None:
     kvnode revert 42-45 --prefix /shop/ -m "The pool was too large"
 
     It touches only the keys that these revisions changed, and refuses if one of them has changed
-    since. A range includes both ends. The exit statuses are those of `kvnode import`.
+    since. To undo that later change too, name both revisions: `kvnode revert 42 47`. A range
+    includes both ends. The exit statuses are those of `kvnode import`.
     """
     from kvnode import pipeline
 

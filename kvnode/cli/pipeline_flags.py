@@ -75,8 +75,9 @@ SOURCE_FLAGS = (
 SHOW_VALUES = switch("show-values", "Show old and new values; they may be secret")
 SAFEGUARD_FLAGS = (
     Flag("max-deletes", "The most keys to delete: a number, or a share such as 25%. Without it, "
-         "--prune may delete 20% of the keys: 200 of 1,000. A prefix with under 50 keys may lose "
-         "half of them, but at most 10", None, "LIMIT", parse=_parse_max_deletes),
+         "a prune or a rollback may delete 20% of the keys: 200 of 1,000. A prefix with under 50 "
+         "keys may lose half of them, but at most 10. A revert has no default limit",
+         None, "LIMIT", parse=_parse_max_deletes),
     switch("allow-empty", "Let a source without any key prune the whole prefix"),
     switch("no-atomic", "Write in several revisions, which allows changes of any size"),
 )

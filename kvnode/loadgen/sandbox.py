@@ -103,7 +103,7 @@ class Sandbox:
                 if self._keep:
                     self._own_kept_prefix(stack.enter_context(self._client.lease(OWNER_SECONDS)).id)
                 with suppress(RequestError):
-                    self.about += f" (version {self._client.status().version})"
+                    self.about += f" (etcd API {self._client.status().version})"
             except KvnodeError as error:
                 why = str(error)
                 if isinstance(error, RequestError) and error.code == Code.PERMISSION_DENIED:

@@ -143,8 +143,8 @@ class Reversal(Comparison):
         super().__init__(records, target, reader, progress)
         self.unchanged = records.item_count - self.summary.total
         if self._conflicts.count:
-            raise self._conflicts.error("these keys have changed since; revert the later changes "
-                                        "first, or leave the keys out with --exclude")
+            raise self._conflicts.error("these keys have changed since; name the later revisions "
+                                        "too, or leave the keys out with --exclude")
 
     def _compare(self, records: list[Record], pages: Iterator[list[KeyValue]]) -> None:
         keys = {record.key for record in records}

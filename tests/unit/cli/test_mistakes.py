@@ -143,3 +143,8 @@ def test_a_wrong_scheme(node: Node, tls_address: str, monkeypatch: pytest.Monkey
                                  ("http", tls_address, "https")):
         assert f"use {right}://{address}" in hint(f"{used}://{address}")
         assert "is the node up?" in hint(f"{right}://{address}")
+
+
+def test_a_silent_cluster_gets_no_advice_to_start_a_new_node() -> None:
+    error = UnavailableError("no response from http://127.0.0.1:1, http://127.0.0.1:2 in time")
+    assert hint_for(error).startswith("a majority of the members must be up")
