@@ -188,7 +188,8 @@ function Undo({ request, query, restored, action, title, path, onDone, onClose }
       ${attempt > 0 && html`
         <${Alert}>The folder has changed, so nothing was written. This preview is new.<//>`}
       <${Loaded} from=${preview}>${({ conflicts, ...summary }) => (conflicts ? html`
-        <${Alert}>These keys have changed since. Revert the later revisions first.
+        <${Alert}>These keys have changed since. Edit them instead, or roll back to an earlier
+          revision, which undoes the later changes too.
           ${conflicts.map((line) => html`<div>${line}</div>`)}<//>` : html`
         <p>These changes to <strong class="name">${path || "the whole store"}</strong> are written
           as one new revision. No other key is touched.</p>
