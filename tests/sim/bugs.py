@@ -541,7 +541,7 @@ OPTIONS: dict[Callable[[Patch], None], dict[str, Any]] = {
     read_index_not_awaited: aim(5, "slow_applier"),
     older_read_index_accepted: aim(10, "late_read_index"),
     resent_write_reported_as_failed: aim(6, "resent_to_a_full_disk", founders=1),
-    read_joins_an_older_round: aim(20, "delayed_leader"),
+    read_joins_an_older_round: aim(10, "lossy", founders=5),    # followers of three need no round
     incomplete_snapshot_accepted: LAGGING,
     revoked_role_stays: aim(10, "transfer", users=True),
     login_survives_a_new_password: aim(20, "transfer", users=True),

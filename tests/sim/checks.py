@@ -4,6 +4,7 @@ At every step:
  - Each term has at most one leader, and it has every entry that was applied in an earlier term.
  - All members apply the same entry at an index, and reach the same state hash.
  - An entry is durable on a member before that member acknowledges or applies it.
+ - A read index includes every entry that any member had applied when it was requested.
  - A restart preserves the durable entries, term and vote.
 
 At the end, the applied entries are replayed through the reference model (tests/oracle). A write's
@@ -110,6 +111,12 @@ class Checks:
         self.requests[request.kind, request.encode()] = request
 
     # --- at every step --------------------------------------------------------------------------
+
+    def on_read_index(self, member: Member, index: int, applied_at_request: int) -> None:
+        """A stale index rarely shows in a response, because the member has often applied more."""
+        if index < applied_at_request:
+            self.fail(f"{member.id} got the read index {index} after entry {applied_at_request} "
+                      "was applied")
 
     def on_role(self, member: Member) -> None:
         node = member.node

@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Any
 from kvnode._core.gateway.responses import OwnResponses
 from kvnode._core.shared.counters import COMMIT, SOLE, STORED_MAX
 from kvnode.base.codes import Code
-from kvnode.net.frames import Defragged, Frame, Hello, Role
+from kvnode.net.frames import Defragged, Frame, Hello, ReadIndex, ReadIndexOk, Role
 from kvnode.net.link import Message
 from kvnode.server.gateway import gateway as real
 from kvnode.server.gateway.cluster import Cluster
@@ -105,12 +105,17 @@ class Link(Party):
         self.on_message = on_message
         self.inbox: list[Message] = []
         self.stalled = False
+        self.applied_at_request: dict[int, int] = {}
+        """For each request of a read index, the last index that any member had applied."""
 
     def connect(self, server: Server) -> None:
         self.server = server
         self.send(Frame.HELLO, Hello(Role.GATEWAY, 1, self.gateway.incarnation).encode())
 
     def send(self, kind: int, payload: bytes) -> bool:
+        if kind == Frame.READ_INDEX:
+            checks = self.gateway.host.sim.checks
+            self.applied_at_request[ReadIndex.decode(payload).number] = checks.last_applied
         self.server.arrive(self, kind, payload)
         return True
 
@@ -118,6 +123,9 @@ class Link(Party):
         host = self.gateway.host
         if host.gateway is not self.gateway:
             return
+        if kind == Frame.READ_INDEX_OK:
+            reply = ReadIndexOk.decode(payload)
+            host.sim.checks.on_read_index(host, reply.index, self.applied_at_request[reply.number])
         if kind == Frame.DEFRAGGED and not Defragged.decode(payload).code:
             host.sim.world.faults["defragmentation completed"] += 1
         if not self.inbox:
