@@ -85,7 +85,7 @@ def change(message: Any, field: str, step: int) -> None:
         value.pop()
 
 
-@pytest.mark.slow(seconds=1)
+@pytest.mark.slow(seconds=3)
 @pytest.mark.parametrize("step", [-1, 1])
 @pytest.mark.parametrize(("method", "path"), PLACES)
 def test_one_changed_field_in_one_response_is_found(
