@@ -114,8 +114,8 @@ class Link(Party):
 
     def send(self, kind: int, payload: bytes) -> bool:
         if kind == Frame.READ_INDEX:
-            checks = self.gateway.host.sim.checks
-            self.applied_at_request[ReadIndex.decode(payload).number] = checks.last_applied
+            (number,) = ReadIndex.numbers.unpack(payload)
+            self.applied_at_request[number] = self.gateway.host.sim.checks.last_applied
         self.server.arrive(self, kind, payload)
         return True
 
@@ -124,8 +124,8 @@ class Link(Party):
         if host.gateway is not self.gateway:
             return
         if kind == Frame.READ_INDEX_OK:
-            reply = ReadIndexOk.decode(payload)
-            host.sim.checks.on_read_index(host, reply.index, self.applied_at_request[reply.number])
+            number, index = ReadIndexOk.numbers.unpack(payload)
+            host.sim.checks.on_read_index(host, index, self.applied_at_request[number])
         if kind == Frame.DEFRAGGED and not Defragged.decode(payload).code:
             host.sim.world.faults["defragmentation completed"] += 1
         if not self.inbox:
