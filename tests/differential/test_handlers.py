@@ -64,7 +64,9 @@ def pair(ours: Server, tmp_path_factory: pytest.TempPathFactory) -> Iterator[tup
     """(kvnode, etcd)."""
     require("etcd")
     with Etcd(tmp_path_factory.mktemp("etcd") / "data") as etcd:
-        yield ours, Server(etcd.endpoint)
+        theirs = Server(etcd.endpoint)
+        wait_until(lambda: theirs.call(M + "Status").storageVersion == "3.7.0")   # 3.5.0 at first
+        yield ours, theirs
 
 
 def alarm(action: int, kind: int = 0) -> pb.AlarmRequest:
