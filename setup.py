@@ -84,7 +84,10 @@ if SANITIZE:
 user_flags = shlex.split(os.environ.get("CFLAGS", ""))
 # Typed modules have no inner loops that -O2 would speed up. Cython generates a wrong pointer if a
 # cpdef method is passed as a callback.
-typed_flags = [*flags, "-O1", "-Werror=incompatible-pointer-types", *user_flags]
+typed_flags = [*flags, "-O1", "-Werror=incompatible-pointer-types"]
+if not SANITIZE:
+    typed_flags.append("-g0")   # saves time; their errors come with Python's traceback
+typed_flags += user_flags
 flags += user_flags
 
 sources = glob.glob("kvnode/**/*.pyx", recursive=True)
