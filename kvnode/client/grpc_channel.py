@@ -95,8 +95,7 @@ class GrpcChannel(asyncio.BufferedProtocol):
         self._answered.set()
         if self._keepalive is not None:
             self._keepalive.cancel()
-        for waiter, status, payload in self._calls.end(reason.encode()):
-            waiter(status, payload)
+        _deliver(self._calls.end(reason.encode()))
 
     def _fail(self, reason: str) -> None:
         self.close(f"{self.endpoint}: {reason}")
@@ -176,8 +175,9 @@ class GrpcChannel(asyncio.BufferedProtocol):
     def _flush(self) -> None:
         while self._writable and not self.close_reason and not self._transport.is_closing():
             if not (data := self._calls.next_output()):
-                return
+                break
             self._transport.write(data)
+        _deliver(self._calls.take_events())
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self._transport = transport
@@ -211,8 +211,7 @@ class GrpcChannel(asyncio.BufferedProtocol):
             self._fail(f"{error}; does this port serve etcd's API?")
             return
         self._answered.set()
-        for waiter, status, payload in events:
-            waiter(status, payload)
+        _deliver(events)
         self._flush()
         if self._retiring:
             self.retire()
@@ -251,6 +250,11 @@ def describe_failure(error: Exception | None) -> str:
         from_system = not isinstance(error, (SSLError, gaierror))
         return os.strerror(error.errno) if from_system else str(error.strerror)
     return str(error or "") or "connection closed by the server"
+
+
+def _deliver(events: list[tuple[Any, int, bytes]]) -> None:
+    for waiter, status, payload in events:
+        waiter(status, payload)
 
 
 def _complete(future: Any, status: int, payload: bytes) -> None:

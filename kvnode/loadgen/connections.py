@@ -197,6 +197,7 @@ class GrpcConnection(Connection):
             self.wants_write = True
         except OSError as error:
             self.drop(error)
+        self.events += self.calls.take_events()
 
 
 class NativeConnection(Connection):

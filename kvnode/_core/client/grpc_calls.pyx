@@ -1,7 +1,8 @@
 """The client side of gRPC over one HTTP/2 connection, without I/O.
 
 `start` adds a call, `next_output` returns bytes to write, and `receive` turns received bytes into
-events. Caller: client/grpc_channel, which owns the socket. Only one thread may use it at a time.
+events. Sending can end a call too, so call `take_events` after `next_output`.
+Caller: client/grpc_channel, which owns the socket. Only one thread may use it at a time.
 
 An event is (waiter, status, payload), where `waiter` is the object that was passed to `start`:
 
@@ -170,6 +171,11 @@ cdef int cb_frame(nghttp2_session *session, const nghttp2_frame *frame, void *us
         self.draining = True
     elif frame.hd.type == NGHTTP2_SETTINGS:
         self.got_settings = True
+    elif frame.hd.type <= NGHTTP2_HEADERS and frame.hd.flags & NGHTTP2_FLAG_END_STREAM:
+        # The response is complete. HTTP/2 would keep the stream open until the request is too.
+        if nghttp2_session_get_stream_local_close(session, frame.hd.stream_id) == 0:
+            nghttp2_submit_rst_stream(session, NGHTTP2_FLAG_NONE, frame.hd.stream_id,
+                                      NGHTTP2_NO_ERROR)
     return 0
 
 
@@ -327,7 +333,8 @@ cdef class GrpcCalls:
             self.remove(call)
         return self.take_events()
 
-    cdef list take_events(self):
+    cpdef list take_events(self):
+        """Returns the events that no other method has returned yet."""
         cdef list events = self.events
         self.events = []
         return events
