@@ -133,13 +133,16 @@ class OpenState:
         except DiskError:
             if not store.full:
                 raise
+            # The aborted transaction's keys stay in the table, and every later write would pass
+            # them. A flush replaces the table only if it has committed changes too.
+            if not store.tables[0].has_changes:
+                store.freeze()
             if flusher.unflushed_tables():
                 self.load()
                 flusher.drain()
                 raise MustWaitError from None
             if len(batch) > 1 and flusher.policy.has_little_memory:
                 self.entries_max, self._divided_until = len(batch) // 2, batch[-1][0]
-                store.freeze()      # the aborted transaction has used up the table
                 self.load()
                 raise MustWaitError from None
             result = self._bypass(transaction)

@@ -11,6 +11,7 @@ from threading import Event
 
 import pytest
 
+from kvnode._core.shared.work import work_done
 from kvnode._core.state.machine import Machine
 from kvnode._core.storage.store_txn import TREE_KEYS
 from kvnode.base import failpoint
@@ -24,7 +25,7 @@ from kvnode.storage.files import DiskFullError
 from kvnode.storage.flushed import applied_position, read_flushed
 from kvnode.storage.flusher import HANG_SECONDS, RETRY_SECONDS, Policy
 from kvnode.storage.store import Opened, open_for_write
-from tests.oracle.requests import Group, Put
+from tests.oracle.requests import Delete, Group, Put, PutBatch, Request
 from tests.support.opened import applied, apply, content
 from tests.support.state_machine import encode_entry
 
@@ -164,6 +165,29 @@ def test_an_entry_without_room_waits_for_the_flush(opened: Opened, disk_responds
     assert finish(opened) and not flusher.must_wait()
     state.apply(batch(2, 14), respond=False)
     assert (in_database(opened), applied(opened)) == (1, 2), "it fits into the empty table"
+
+
+@pytest.mark.parametrize("is_flushing", [False, True])
+def test_a_repeated_entry_does_not_pass_the_keys_of_its_first_attempt(
+    opened: Opened, is_flushing: bool
+) -> None:
+    """Each new record passed all of them, so a large delete took quadratic time."""
+    def write(request: Request) -> None:
+        index = state.machine.applied_index + 1
+        entry = encode_entry(index, 1, [Group([request])])
+        state.apply([(index, 1, memoryview(entry))], respond=False)
+
+    state, keys = OpenState(opened, lambda store: Machine(store, 1, 1)), 2000
+    opened.flusher.flush_now()
+    write(PutBatch(tuple(Put(b"k%d" % n, bytes(250)) for n in range(keys))))
+    if is_flushing:
+        opened.flusher.poll()
+    with pytest.raises(MustWaitError):
+        write(Delete(b"k", b"l"))
+    opened.flusher.flush_now()
+    before = work_done()
+    write(Delete(b"k", b"l"))
+    assert work_done() - before < 100 * keys
 
 
 def test_a_table_stays_while_the_disk_is_full(
