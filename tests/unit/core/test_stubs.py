@@ -22,16 +22,21 @@ DEFINITION = re.compile(
 C_TYPE = re.compile(r"(?:\w+(?:\[::1\])? +\*?)+(?=\w+\s*(?:[,=]|$))")
 
 
+def is_own_callable(module: str, name: str) -> bool:
+    value = getattr(import_module(module), name)
+    return callable(value) and getattr(value, "__module__", None) == module
+
+
 def is_harmless(finding: str, modules: list[str]) -> bool:
     """Returns whether a line of stubtest's output only shows how Cython works."""
     path, _, problem = finding.partition(" ")
     owner, _, name = path.rpartition(".")
     if name in ("__init__", "__buffer__"):      # They stand for __cinit__ and __getbuffer__.
         return True
-    # Cython adds special names, and stubtest can't tell a module's own constants from its imports.
+    # Cython adds special names. stubtest recognizes an import only if the object names its module.
     return problem == "is not present in stub" and (
         name.startswith("__")
-        or (owner in modules and not callable(getattr(import_module(owner), name))))
+        or (owner in modules and not is_own_callable(owner, name)))
 
 
 @pytest.mark.slow(seconds=60)

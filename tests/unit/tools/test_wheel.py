@@ -30,7 +30,8 @@ PYTHON = re.compile(r"^```python\n(.*?)^```", re.S | re.M)
 BENCH = "bench put --rate 100 --duration 1s --report report.html"
 COMMANDS = {
     "": ["put a 1", "get a -w json", "lock a -- ls", "member list", "endpoint status",
-         "snapshot save saved.db", "exec --prefix /none/ --allow-empty -- ls", "version"],
+         "snapshot save saved.db", "snapshot status saved.db",
+         "exec --prefix /none/ --allow-empty -- ls", "version"],
     "backup": [
         "backup --archive plain", "backup list --archive plain",
         "backup restore --archive plain --data-dir r",
@@ -48,7 +49,8 @@ COMMANDS = {
 }
 """What must work with only this extra."""
 NEED_AN_EXTRA = {
-    "serve": "server", "completion bash": "server", "snapshot status saved.db": "server",
+    "serve": "server", "completion bash": "server",
+    "snapshot restore saved.db --data-dir r": "server",
     "config show --config-file examples/shop/web.yml": "server", "backup --archive plain": "backup",
     BENCH: "bench", "du": "import", "ui": "ui", COMMANDS["render"][0]: "render"}
 
