@@ -29,8 +29,9 @@ TESTS = [
 ]
 TEST_PARTS, EXTENSION_PARTS = 4, 5
 # The copy keeps the plain extensions and the generated C, but not the compiler's own results.
+# It also leaves out build/clients, where `make test-clients` keeps other languages' programs.
 SKIPPED = ("extensions", "lib.*", "temp.*", ".git", ".venv", "bin", ".hypothesis", ".*_cache",
-           "__pycache__")
+           "__pycache__", "clients")
 
 
 def _library(name: str) -> str:
