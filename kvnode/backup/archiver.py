@@ -16,6 +16,7 @@ Invariants:
 from __future__ import annotations
 
 import asyncio
+import gc
 import math
 import time
 from collections.abc import Callable, Iterator
@@ -130,6 +131,7 @@ class Archiver:
                 raise
             except (KvnodeError, OSError) as error:
                 self._log(f"the watch has ended: {str(error) or 'no member responds'}")
+            _free_closed_clients()
             failures = failures + 1 if stored == self._stored else 0
             if failures:
                 await asyncio.sleep(backoff.pause(failures - 1, random_fraction()))
@@ -298,6 +300,16 @@ class Archiver:
                                 "Seconds of writes that the archive can't restore yet.", self.lag())
         yield CounterMetricFamily("kvnode_archive_losses_total",
                                   "Times that files disappeared from the archive.", self.losses)
+
+
+def _free_closed_clients() -> None:
+    """Frees what ended watches have left, which is about 50 KiB each.
+
+    An error and its traceback keep a closed client in a reference cycle. The archiver creates so
+    few lasting objects that Python would not run a full collection for hours.
+    """
+    gc.collect()
+    malloc.trim()
 
 
 def serve_metrics(archiver: Archiver, host: str, port: int) -> None:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import gc
 import json
 import math
 import shutil
@@ -10,6 +11,7 @@ import sys
 import threading
 import time
 import tomllib
+import weakref
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
@@ -28,6 +30,7 @@ from kvnode.base.errors import DiskError, UnavailableError
 from kvnode.base.limits import ENDED_LEASE_SECONDS, REVISION_BUMP
 from kvnode.cli.main import run
 from kvnode.client.client import Client
+from kvnode.client.link import ConnectionLost
 from tests.support.archives import Following, hurry, live, restored
 from tests.support.etcd import Etcd, require
 from tests.support.node import Node
@@ -268,6 +271,34 @@ def test_a_stuck_watch_raises_the_lag_and_is_replaced(
         following.wait(client)
     assert any("the watch is stuck" in line for line in following.log)
     assert restored(archive) == live(client)
+
+
+def test_ended_watches_leave_no_clients_in_memory(
+    url: str, client: Client, archive: Archive, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Python's own collections are too rare in an archiver, so the test switches them off."""
+    breaks, real = 4, capture.WatchClient.watch_stream
+    clients: list[weakref.ref[capture.WatchClient]] = []
+
+    async def lose_connection() -> None:
+        raise ConnectionLost("the test has broken the watch")
+
+    async def watch_stream(self: capture.WatchClient) -> object:
+        clients.append(weakref.ref(self))
+        stream = await real(self)
+        if len(clients) <= breaks:
+            stream.receive = lose_connection        # type: ignore[method-assign]
+        return stream
+
+    monkeypatch.setattr(capture.WatchClient, "watch_stream", watch_stream)
+    gc.disable()
+    try:
+        with Following(archive, url) as following:
+            following.wait(client)
+            # The archiver still held the last broken one when it freed the others.
+            assert [one() for one in clients[: breaks - 1]] == [None] * (breaks - 1)
+    finally:
+        gc.enable()
 
 
 @pytest.mark.slow(seconds=10)
