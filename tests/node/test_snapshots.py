@@ -22,7 +22,7 @@ from tests.differential import runner
 from tests.differential.generator import Generator
 from tests.differential.runner import EtcdTarget, KvnodeTarget
 from tests.support.binding import Binding
-from tests.support.etcd import Etcd, find
+from tests.support.etcd import Etcd, find, require
 from tests.support.load import put_until
 from tests.support.node import Node
 from tests.support.process import Server
@@ -63,9 +63,7 @@ def stamp_of(node: Node, key: bytes) -> Stamp:
 
 @pytest.mark.parametrize(("seed", "steps"), [(1, 40), *LONG_ONES])
 def test_to_etcd_and_back(tmp_path: Path, seed: int, steps: int) -> None:
-    etcdutl = find("etcdutl", build=False)
-    if etcdutl is None:
-        pytest.skip("needs etcdutl: unpack a release of etcd into ~/.cache/kvnode-peers")
+    etcdutl = require("etcdutl")
     node, saved = Node(tmp_path / "first"), tmp_path / "s.db"
     node.start()
     with Client(node.endpoint) as client:
