@@ -99,6 +99,9 @@ class Folder:
     def incoming(self) -> Incoming:
         return Incoming(self)
 
+    def room_bytes(self) -> int:
+        return 0 if self.member.disk_full else 1 << 40
+
     def is_ready(self, index: int, term: int) -> bool:
         return self.complete and self.name is not None and self.name[:2] == (index, term)
 

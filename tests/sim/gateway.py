@@ -137,6 +137,8 @@ class Link(Party):
         self.gateway.loop.call_soon(self.on_readable)
 
     def on_readable(self) -> None:
+        if self.gateway.host.gateway is not self.gateway:
+            return      # it was killed, and a surviving applier sent this while the member started
         if not self.stalled:
             messages, self.inbox = self.inbox, []
             for message in messages:
