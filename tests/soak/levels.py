@@ -20,6 +20,9 @@ ALLOWED = {
     "private KiB": (1.05, 1024), "shared KiB": (1.25, 2048), "descriptors": (1, 6),
     "threads": (1, 2), "mappings": (1, 20), "files": (1, 4), "file KiB": (1.25, 2048)}
 """The factor and the amount by which each level may rise."""
+THREAD_KIB = 3072
+"""The private memory that one more thread may add. A pool starts a thread when it first needs it,
+which may be late in the run. malloc then makes another arena, and keeps free memory in it."""
 NOT_JUDGED = ("archive", "kube-apiserver")      # one keeps all history, and the other isn't ours
 JUDGED_SECONDS_MIN = 1200       # tokens pile up for the first 300 s
 
@@ -76,10 +79,14 @@ def judge(samples: Sequence[Line]) -> tuple[list[str], list[str]]:
         if heading != (heading := [*kinds]):
             table.append(" " * 15 + "".join(f"{kind:>{width(kind)}}" for kind in kinds))
         table.append(f"{name:15}")
-        for kind, parts in kinds.items():
-            medians = [statistics.median_low(part or [0]) for part in parts]
+        medians_of = {kind: [statistics.median_low(part or [0]) for part in parts]
+                      for kind, parts in kinds.items()}
+        for kind, medians in medians_of.items():
             table[-1] += f"{' '.join(map(str, medians)):>{width(kind)}}"
             factor, amount = ALLOWED[kind]
+            if kind == "private KiB":
+                threads = medians_of["threads"]
+                amount += THREAD_KIB * max(0, threads[3] - threads[1])
             if is_judged and name not in NOT_JUDGED and medians[3] > medians[1] * factor + amount:
                 rising.append(f"{name} does not level off: {kind} {medians}")
     return table, rising
