@@ -137,8 +137,9 @@ class Link(Party):
         self.gateway.loop.call_soon(self.on_readable)
 
     def on_readable(self) -> None:
+        # A frame can reach a killed gateway while its member restarts, so `take` can't drop it.
         if self.gateway.host.gateway is not self.gateway:
-            return      # it was killed, and a surviving applier sent this while the member started
+            return
         if not self.stalled:
             messages, self.inbox = self.inbox, []
             for message in messages:
