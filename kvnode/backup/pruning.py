@@ -28,7 +28,7 @@ from typing import NamedTuple
 from kvnode.backup.archive import Archive, Backup
 from kvnode.backup.changes import MERGED, SMALL, folder_of
 from kvnode.backup.clocks import Clocks
-from kvnode.backup.expiries import Expiry, expired_names, list_expiries
+from kvnode.backup.expiries import Expiry, list_expiries
 from kvnode.backup.periods import Timeline, load_timelines
 from kvnode.backup.storage import Storage
 from kvnode.base.errors import CorruptionError, DiskError
@@ -110,9 +110,7 @@ def expire(archive: Archive, current: str, keep_ms: int, now: Clocks) -> Iterato
     if keep_ms:
         expired = find_expired(load_timelines(archive, archive.backups()), current, keep_ms, now)
     yield from _bring_back(storage, expired)
-    # An expiry from the future was dated by a wrong clock, so its day begins again.
-    since_ms = {one.name: one.time_ms for one in list_expiries(storage)
-                if one.time_ms <= now.later_ms + GRACE_MS}
+    since_ms = _noted_ms(storage, expired, now)
     # A full volume can't note new expiries. The removal must still run, because it frees space.
     failure = None
     try:
@@ -137,7 +135,7 @@ def prune(archive: Archive, keep_ms: int, now: Clocks, dry_run: bool = False) ->
     """
     expired = find_expired(load_timelines(archive, archive.backups()), "", keep_ms, now)
     if not keep_ms:
-        noted = expired_names(archive.storage)
+        noted = _noted_ms(archive.storage, expired, now)
         expired = [one for one in expired if one.name in noted]
     if dry_run:
         yield from (f"{one} would be removed" for one in expired)
@@ -145,6 +143,17 @@ def prune(archive: Archive, keep_ms: int, now: Clocks, dry_run: bool = False) ->
     if keep_ms:
         yield from _bring_back(archive.storage, expired)
     yield from _remove(archive, expired)
+
+
+def _noted_ms(storage: Storage, expired: list[Expired], now: Clocks) -> dict[str, int]:
+    """Returns when each expiry was noted, by name. It leaves out two kinds of notes.
+
+    A note from the future was dated by a wrong clock. A note from before a timeline's last write
+    is out of date: the old cluster has come back since.
+    """
+    written_ms = {one.name: _last_written_ms(one.timeline) for one in expired if one.replaced_by}
+    return {one.name: one.time_ms for one in list_expiries(storage)
+            if written_ms.get(one.name, 0) <= one.time_ms <= now.later_ms + GRACE_MS}
 
 
 def _bring_back(storage: Storage, expired: list[Expired]) -> Iterator[str]:

@@ -62,6 +62,7 @@ class World:
         self.archived: dict[str, dict[int, Write]] = {}     # by timeline
         self.first_snapshot: dict[str, tuple[int, int]] = {}    # its revision and true time
         self.misdated: set[str] = set()
+        self.revived: set[str] = set()      # Written while expired. The next `expire` notices that.
         self.kept = 0
         self.add_site("c", 1, b"start")
 
@@ -151,6 +152,7 @@ class World:
         self.archived.setdefault(tail.timeline, {}).update(new)
         if self.node_error or any(one.stamp_ms != one.true_ms for one in new.values()):
             self.misdated.add(tail.timeline)
+        self.revived |= {tail.timeline} & expired_names(self.storage)
         return events.last
 
     def snapshot(self, site: Site) -> None:
@@ -170,6 +172,7 @@ class World:
 
     def expire(self, site: Site, keep_ms: int = KEEP) -> None:
         list(pruning.expire(self.archive, site.timeline, keep_ms, self.clocks))
+        self.revived.clear()
 
     def mistype_keep(self, site: Site) -> None:
         for keep_ms in 3 * MINUTE, 3 * MINUTE, KEEP:
@@ -222,7 +225,8 @@ class World:
         if is_kept:
             self.check(point := choose(self.archive, timeline, revision))
             assert point.revision == revision
-            assert not {timeline, point.snapshot.name} & expired_names(self.storage)
+            expired = expired_names(self.storage) - self.revived
+            assert not {timeline, point.snapshot.name} & expired
             self.kept += 1
             if timeline not in self.misdated:
                 assert choose(self.archive, timeline, time_ms=write.true_ms).revision == revision
