@@ -5,7 +5,7 @@ Callers: processes that run for long and handle large buffers, which are gateway
 
 import ctypes
 
-_M_TRIM_THRESHOLD, _M_MMAP_THRESHOLD = -1, -3
+_M_TRIM_THRESHOLD, _M_MMAP_THRESHOLD, _M_ARENA_MAX = -1, -3, -8
 _libc = ctypes.CDLL(None)
 _is_glibc = hasattr(_libc, "malloc_trim")
 
@@ -20,6 +20,15 @@ def limit_spare(spare_bytes: int) -> None:
         spare_bytes = min(spare_bytes, 64 << 20)
         _libc.mallopt(_M_TRIM_THRESHOLD, spare_bytes)
         _libc.mallopt(_M_MMAP_THRESHOLD, spare_bytes // 2)
+
+
+def share_one_arena() -> None:
+    """Lets all later threads allocate from the main arena.
+
+    By default, each thread gets an arena, which outlives it and keeps free memory.
+    """
+    if _is_glibc:
+        _libc.mallopt(_M_ARENA_MAX, 1)
 
 
 def trim() -> None:

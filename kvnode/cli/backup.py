@@ -125,6 +125,7 @@ def _follow(args: Args, archive: Archive) -> None:
     from kvnode.client.client import Client
 
     malloc.limit_spare(_SPARE_BYTES)
+    malloc.share_one_arena()
     urls = endpoints(args)
 
     def connect_at(make: Callable[..., Any], timeout: float, attempt: int) -> Any:
