@@ -22,6 +22,7 @@ from kvnode.backup.changes import ChangeFile, list_timelines, write_changes
 from kvnode.backup.choosing import RestorePoint, choose, highest_revision
 from kvnode.backup.clocks import Clocks
 from kvnode.backup.expiries import expired_names
+from kvnode.backup.periods import snapshots_of
 from kvnode.backup.reading import NotArchivedError
 from kvnode.backup.resuming import Fingerprints, Resumer
 from kvnode.base.errors import CorruptionError, StoreReplacedError, UnavailableError
@@ -128,6 +129,8 @@ class World:
             except StoreReplacedError:
                 site.resumer.end(tail.timeline)
         site.timeline = tail.timeline
+        if not snapshots_of(site.timeline, self.archive.backups()):     # A pruning removed them.
+            self.first_snapshot.pop(site.timeline, None)
         if site.timeline not in self.first_snapshot and self.rng.random() < 0.9:
             self.snapshot(site)
 
