@@ -24,6 +24,9 @@ THREAD_KIB = 3072
 """The private memory that one more thread may add. A pool starts a thread when it first needs it,
 which may be late in the run. malloc then makes another arena, and keeps free memory in it."""
 NOT_JUDGED = ("archive", "kube-apiserver")      # one keeps all history, and the other isn't ours
+KILLED_OFTEN = ("n1 ", "n2 ")
+"""The processes of these members live for about a minute. Their private memory shows how far they
+have warmed up, so it is not judged. n0 runs the same code, and is never killed."""
 JUDGED_SECONDS_MIN = 1200       # tokens pile up for the first 300 s
 
 
@@ -85,6 +88,8 @@ def judge(samples: Sequence[Line]) -> tuple[list[str], list[str]]:
             table[-1] += f"{' '.join(map(str, medians)):>{width(kind)}}"
             factor, amount = ALLOWED[kind]
             if kind == "private KiB":
+                if name.startswith(KILLED_OFTEN):
+                    continue
                 threads = medians_of["threads"]
                 amount += THREAD_KIB * max(0, threads[3] - threads[1])
             if is_judged and name not in NOT_JUDGED and medians[3] > medians[1] * factor + amount:

@@ -85,9 +85,9 @@ def test_a_short_soak_passes_and_forged_evidence_does_not(tmp_path: Path) -> Non
 
 
 def test_a_leak_is_found_and_warming_up_is_not() -> None:
-    def rising(level: Callable[[int], int], new_thread_at: int = 0) -> list[str]:
+    def rising(level: Callable[[int], int], new_thread_at: int = 0, node: str = "n0") -> list[str]:
         return levels.judge([
-            {"seconds": second, "name": "n0 applier", "levels": {
+            {"seconds": second, "name": f"{node} applier", "levels": {
                 "private KiB": level(second), "threads": 5 if second < new_thread_at else 6}}
             for second in range(0, 3600, 10)])[1]
 
@@ -98,6 +98,7 @@ def test_a_leak_is_found_and_warming_up_is_not() -> None:
         return 30_000 if second < 2500 else 33_000
 
     assert rising(one_step)
+    assert not rising(one_step, node="n2")
     assert not rising(one_step, new_thread_at=2500)
     assert rising(lambda second: one_step(second) + 2 * second, new_thread_at=2500)
 
