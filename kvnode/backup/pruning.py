@@ -146,14 +146,19 @@ def prune(archive: Archive, keep_ms: int, now: Clocks, dry_run: bool = False) ->
 
 
 def _noted_ms(storage: Storage, expired: list[Expired], now: Clocks) -> dict[str, int]:
-    """Returns when each expiry was noted, by name. It leaves out two kinds of notes.
+    """Returns when each snapshot or timeline was noted as expired, by its name.
 
-    A note from the future was dated by a wrong clock. A note from before a timeline's last write
-    is out of date: the old cluster has come back since.
+    It ignores an expiry from the future, which a wrong clock has dated. It also ignores one that
+    is older than its timeline's last write, because the old cluster has come back since.
     """
     written_ms = {one.name: _last_written_ms(one.timeline) for one in expired if one.replaced_by}
-    return {one.name: one.time_ms for one in list_expiries(storage)
-            if written_ms.get(one.name, 0) <= one.time_ms <= now.later_ms + GRACE_MS}
+    noted_ms = {}
+    for expiry in list_expiries(storage):
+        is_from_future = expiry.time_ms > now.later_ms + GRACE_MS
+        was_written_since = expiry.time_ms < written_ms.get(expiry.name, 0)
+        if not is_from_future and not was_written_since:
+            noted_ms[expiry.name] = expiry.time_ms
+    return noted_ms
 
 
 def _bring_back(storage: Storage, expired: list[Expired]) -> Iterator[str]:
